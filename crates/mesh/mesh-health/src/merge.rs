@@ -1,7 +1,8 @@
 //! Merges the health reports of all nodes into one view.
 //!
 //! Only clusters whose inputs changed are merged again. The order of reports does not matter, and
-//! missing or stale reports make an endpoint unknown, never unhealthy.
+//! missing or stale reports make an endpoint unknown, never unhealthy. The one exception is a failure
+//! that is recalled from before a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -29,7 +30,39 @@ pub struct Merger {
     expiries: BTreeSet<(Instant, NodeId, Arc<str>)>,
     /// The clusters whose inputs changed since the last merge.
     dirty: BTreeSet<Arc<str>>,
+    /// The clusters of the last merge.
+    merged: BTreeSet<Arc<str>>,
+    recalled: BTreeMap<Arc<str>, Recalled>,
     view: HealthView,
+}
+
+/// The endpoints of one cluster that failed before a restart, and have had no verdict since.
+#[derive(Debug)]
+struct Recalled {
+    addresses: BTreeSet<SocketAddr>,
+    until: Instant,
+}
+
+/// The fresh verdicts on one endpoint.
+#[derive(Debug, Clone, Copy)]
+pub struct Opinions {
+    /// Its address.
+    pub address: SocketAddr,
+    /// Whether it is assigned to this node.
+    pub is_prober: bool,
+    /// This node's verdict.
+    pub own: Option<Verdict>,
+    /// Those of its other probers.
+    pub peers: Tally,
+}
+
+/// A count of verdicts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// The healthy ones.
+    pub healthy: usize,
+    /// The unhealthy ones.
+    pub unhealthy: usize,
 }
 
 /// An endpoint that has a health check.
@@ -52,6 +85,8 @@ impl Merger {
             lapsed: BTreeSet::new(),
             expiries: BTreeSet::new(),
             dirty: BTreeSet::new(),
+            merged: BTreeSet::new(),
+            recalled: BTreeMap::new(),
             view: HealthView::default(),
         }
     }
@@ -64,6 +99,36 @@ impl Merger {
     /// The result of the last [`Merger::merge`].
     pub fn view(&self) -> &HealthView {
         &self.view
+    }
+
+    /// The clusters that the last [`Merger::merge`] covered.
+    pub fn merged(&self) -> &BTreeSet<Arc<str>> {
+        &self.merged
+    }
+
+    /// The verdicts on each probed endpoint of `cluster` that are fresh at `now`.
+    pub fn opinions(&self, cluster: &str, now: Instant) -> Vec<Opinions> {
+        let local = self.local_reports.get(cluster);
+        let endpoints = self.assignment.clusters().get(cluster).into_iter();
+        let opinions = endpoints.flatten().map(|(address, probers)| {
+            let verdicts = probers
+                .iter()
+                .filter_map(|node| self.peers.get(node)?.fresh(cluster, now))
+                .filter_map(|report| report.verdicts.get(address).copied());
+            Opinions {
+                address: *address,
+                is_prober: probers.contains(&self.local_id),
+                own: local.and_then(|report| report.verdicts.get(address).copied()),
+                peers: Tally::of(verdicts),
+            }
+        });
+        opinions.collect()
+    }
+
+    /// Treats each of these endpoints as unhealthy until it has a verdict, or at most `until`.
+    pub fn recall(&mut self, cluster: Arc<str>, addresses: BTreeSet<SocketAddr>, until: Instant) {
+        self.dirty.insert(Arc::clone(&cluster));
+        self.recalled.insert(cluster, Recalled { addresses, until });
     }
 
     /// Replaces the probed endpoints of `cluster` and chooses their probers among `live`.
@@ -116,7 +181,7 @@ impl Merger {
         let dirty = std::mem::take(&mut self.dirty);
         let merged = dirty.len();
         let mut changed = false;
-        for cluster in dirty {
+        for cluster in dirty.iter().cloned() {
             let health =
                 Some(self.merge_cluster(&cluster, now)).filter(|health| !health.is_empty());
             if health.as_ref() == self.view.clusters.get(&cluster) {
@@ -129,6 +194,7 @@ impl Merger {
             }
         }
         self.view.version += u64::from(changed);
+        self.merged = dirty;
         merged
     }
 
@@ -151,6 +217,12 @@ impl Merger {
             self.dirty
                 .extend(self.expiries.pop_first().map(|first| first.2));
         }
+        self.recalled.retain(|cluster, recalled| {
+            if recalled.until < now {
+                self.dirty.insert(Arc::clone(cluster));
+            }
+            recalled.until >= now && !recalled.addresses.is_empty()
+        });
         let before = std::mem::take(&mut self.lapsed);
         for (&node, reports) in &self.peers {
             let has_lapsed = reports.has_lapsed(now);
@@ -163,24 +235,19 @@ impl Merger {
         }
     }
 
-    fn merge_cluster(&self, cluster: &str, now: Instant) -> BTreeMap<SocketAddr, Health> {
-        let local = self.local_reports.get(cluster);
-        let endpoints = self
-            .assignment
-            .clusters()
-            .get(cluster)
-            .into_iter()
-            .flatten();
-        let merged = endpoints.filter_map(|(address, probers)| {
-            let direct = local
-                .and_then(|report| report.verdicts.get(address))
-                .copied();
-            let opinions = probers
-                .iter()
-                .filter_map(|node| self.peers.get(node)?.fresh(cluster, now))
-                .filter_map(|report| report.verdicts.get(address).copied());
-            let verdict = direct.or_else(|| majority(opinions))?;
-            Some((*address, Health::from(verdict)))
+    fn merge_cluster(&mut self, cluster: &str, now: Instant) -> BTreeMap<SocketAddr, Health> {
+        let opinions = self.opinions(cluster, now);
+        let mut recalled = self.recalled.get_mut(cluster);
+        let merged = opinions.into_iter().filter_map(|endpoint| {
+            let mut verdict = endpoint.own.or(endpoint.peers.majority());
+            if let Some(Recalled { addresses, .. }) = recalled.as_deref_mut() {
+                if verdict.is_some() {
+                    addresses.remove(&endpoint.address);
+                } else if addresses.contains(&endpoint.address) {
+                    verdict = Some(Verdict::Unhealthy);
+                }
+            }
+            Some((endpoint.address, Health::from(verdict?)))
         });
         merged.collect()
     }
@@ -195,16 +262,23 @@ impl From<Verdict> for Health {
     }
 }
 
-fn majority(opinions: impl Iterator<Item = Verdict>) -> Option<Verdict> {
-    let (mut total, mut unhealthy) = (0, 0);
-    for opinion in opinions {
-        total += 1;
-        unhealthy += usize::from(opinion == Verdict::Unhealthy);
+impl Tally {
+    fn of(verdicts: impl Iterator<Item = Verdict>) -> Self {
+        let mut tally = Self::default();
+        for verdict in verdicts {
+            match verdict {
+                Verdict::Healthy => tally.healthy += 1,
+                Verdict::Unhealthy => tally.unhealthy += 1,
+            }
+        }
+        tally
     }
-    match total {
-        0 => None,
-        _ if unhealthy * 2 > total => Some(Verdict::Unhealthy),
-        _ => Some(Verdict::Healthy),
+
+    pub(crate) fn majority(self) -> Option<Verdict> {
+        if self.unhealthy > self.healthy {
+            return Some(Verdict::Unhealthy);
+        }
+        (self.healthy > 0).then_some(Verdict::Healthy)
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use model::NodeId;
 
-use super::majority;
+use super::Tally;
 use crate::{Assignment, ClusterMap, Health, HealthView, Report};
 
 /// Another node's report on one cluster, as it was received.
@@ -58,7 +58,7 @@ pub(super) fn merge(
                     .iter()
                     .filter_map(|node| reports.get(&(*node, &**cluster)))
                     .filter_map(|received| received.report.verdicts.get(address).copied());
-                let verdict = direct.or_else(|| majority(opinions))?;
+                let verdict = direct.or_else(|| Tally::of(opinions).majority())?;
                 Some((*address, Health::from(verdict)))
             })
             .collect();

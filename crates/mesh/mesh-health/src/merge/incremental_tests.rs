@@ -220,3 +220,29 @@ fn work_is_proportional_to_the_changes() {
     assert_eq!(world.merge(), 0);
     assert!(world.merger.expiries.is_empty());
 }
+
+#[test]
+fn a_recalled_failure_lasts_until_the_first_verdict_or_its_expiry() {
+    use crate::Health::{Healthy, Unhealthy, Unknown};
+    let (cluster, start) = (Arc::<str>::from("default/a"), Instant::now());
+    let addresses = [1, 2, 3].map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
+    let mut merger = Merger::new(NodeId(1));
+    let probed = addresses.map(|address| Probed {
+        address,
+        is_shared: true,
+    });
+    merger.assign(&cluster, &probed, &[NodeId(1)].into());
+    let until = start + Duration::from_secs(10);
+    merger.recall(cluster.clone(), [addresses[0], addresses[1]].into(), until);
+    let mut health = |reports: &Reports, now| {
+        merger.set_local_reports(reports);
+        merger.merge(now);
+        addresses.map(|address| merger.view().health(&cluster, address))
+    };
+    let (none, mut passed) = (Reports::default(), Reports::default());
+    (passed.edit(&cluster).verdicts).insert(addresses[0], Verdict::Healthy);
+    assert_eq!(health(&none, start), [Unhealthy, Unhealthy, Unknown]);
+    assert_eq!(health(&passed, start), [Healthy, Unhealthy, Unknown]);
+    assert_eq!(health(&none, until), [Unknown, Unhealthy, Unknown]);
+    assert_eq!(health(&none, until + Duration::from_secs(1)), [Unknown; 3]);
+}
