@@ -12,7 +12,7 @@ use crate::consistent_hash::{Entry, HashTable};
 use crate::hash::hash;
 use crate::health::Availability;
 use crate::hosts::Hosts;
-use crate::priority::{HostCounts, shares};
+use crate::selection::{Selection, select};
 
 /// The endpoints of one cluster that may be picked, for one config and one health view. Cheap to
 /// clone.
@@ -79,25 +79,16 @@ impl Eligible {
             members.collect::<Vec<usize>>()
         };
         let levels: Vec<Vec<usize>> = ranks.iter().map(members).collect();
-        let counts = levels.iter().map(|members| HostCounts {
-            total: members.len(),
-            healthy: members
-                .iter()
-                .filter(|i| availability.is_available(**i))
-                .count(),
-        });
-        let counts: Vec<HostCounts> = counts.collect();
         let mut cumulative_percent = 0;
-        let shared = shares(
-            &counts,
-            cluster.overprovisioning_factor,
-            cluster.panic_threshold,
-        );
-        let levels = levels.iter().zip(shared).map(|(members, share)| {
-            cumulative_percent += share.percent;
-            let chosen = |index: usize| share.panic || availability.is_available(index);
-            Level::new(cluster, members, chosen, cumulative_percent, share.panic)
-        });
+        let selected = select(cluster, &levels, availability);
+        let levels = levels
+            .iter()
+            .zip(selected)
+            .map(|(members, Selection { chosen, share })| {
+                cumulative_percent += share.percent;
+                let chosen = |index: usize| chosen.binary_search(&index).is_ok();
+                Level::new(cluster, members, chosen, cumulative_percent, share.panic)
+            });
         Self {
             levels: levels.collect(),
         }

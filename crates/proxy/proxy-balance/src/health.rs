@@ -1,4 +1,4 @@
-//! Combines health checks and outlier ejection into one availability flag per endpoint.
+//! What health checks, outlier detection and this node's dials have found about each endpoint.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,13 +6,23 @@ use std::sync::Arc;
 use mesh_health::{Health, HealthView};
 use proxy_config::compiled::{Cluster, Endpoint};
 
-/// Whether each endpoint of a cluster is healthy and not ejected. Cheap to clone and compare: a
+/// Whether each endpoint of a cluster is healthy, ejected or unreachable. Cheap to clone and compare: a
 /// balancer's tables need rebuilding only when this changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Availability {
-    available: Arc<[bool]>,
+    states: Arc<[State]>,
+    /// The indices of the endpoints that this node cannot reach, ascending.
+    unreachable: Arc<[usize]>,
     /// The indices of new endpoints that have not passed a health check yet, ascending.
     held: Arc<[usize]>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Available,
+    /// It is healthy, but outlier detection has ejected it.
+    Ejected,
+    Unhealthy,
 }
 
 impl Availability {
@@ -20,13 +30,19 @@ impl Availability {
     /// that fails closed, `view` must mark it healthy.
     pub fn new(cluster: &Cluster, view: &HealthView, ejected: impl Fn(SocketAddr) -> bool) -> Self {
         let known = view.clusters.get(&cluster.key);
-        let is_available = |endpoint: &Endpoint| {
+        let state = |endpoint: &Endpoint| {
             let health = known.and_then(|endpoints| endpoints.get(&endpoint.address));
-            let healthy = Self::admits(cluster, health.copied().unwrap_or_default());
-            healthy && !ejected(endpoint.address)
+            if !Self::admits(cluster, health.copied().unwrap_or_default()) {
+                State::Unhealthy
+            } else if ejected(endpoint.address) {
+                State::Ejected
+            } else {
+                State::Available
+            }
         };
         Self {
-            available: cluster.endpoints.iter().map(is_available).collect(),
+            states: cluster.endpoints.iter().map(state).collect(),
+            unreachable: Arc::default(),
             held: Arc::default(),
         }
     }
@@ -57,6 +73,23 @@ impl Availability {
 
     /// Whether the endpoint at `index` is healthy and not ejected.
     pub fn is_available(&self, index: usize) -> bool {
-        self.available.get(index).copied().unwrap_or(false)
+        self.states.get(index) == Some(&State::Available)
+    }
+
+    /// Whether the endpoint at `index` is healthy but ejected.
+    pub(crate) fn is_ejected(&self, index: usize) -> bool {
+        self.states.get(index) == Some(&State::Ejected)
+    }
+
+    /// Marks the endpoints at these ascending indices as unreachable.
+    pub fn with_unreachable(self, indices: &[usize]) -> Self {
+        Self {
+            unreachable: indices.into(),
+            ..self
+        }
+    }
+
+    pub(crate) fn is_unreachable(&self, index: usize) -> bool {
+        self.unreachable.binary_search(&index).is_ok()
     }
 }

@@ -14,6 +14,7 @@ mod health;
 mod hosts;
 mod outlier;
 mod priority;
+mod selection;
 mod slow_start;
 mod subsets;
 

@@ -105,6 +105,11 @@ impl EndpointGroups {
         self.availability.is_held(index) && !group.is_some_and(is_used)
     }
 
+    /// Whether this node cannot reach the endpoint at `index`.
+    pub fn is_unreachable(&self, index: usize) -> bool {
+        self.availability.is_unreachable(index)
+    }
+
     /// Whether these groups were built with this availability, and so need no rebuild.
     pub fn is_current(&self, availability: &Availability) -> bool {
         self.availability == *availability

@@ -3,6 +3,7 @@
 mod hashing;
 mod levels;
 mod outliers;
+mod selection;
 mod subsets;
 mod time;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use futures_util::future::join_all;
-use mesh_health::HealthView;
+use mesh_health::{Health, HealthView};
 use proxy_balance::{Availability, EndpointGroups};
 use proxy_config::compiled::{Balance, Cluster, Endpoint, EndpointSource, HealthCheck, Labels};
 
@@ -194,8 +194,15 @@ impl Side {
             probe: None,
             ..self.cluster.clone()
         };
-        let fails = |address| self.failing.contains(&address);
-        let availability = Availability::new(&cluster, &HealthView::default(), fails);
+        let failing = self
+            .failing
+            .iter()
+            .map(|address| (*address, Health::Unhealthy));
+        let view = HealthView {
+            version: 0,
+            clusters: [(cluster.key.clone(), failing.collect())].into(),
+        };
+        let availability = Availability::new(&cluster, &view, |_| false);
         let groups = EndpointGroups::new(&cluster, &availability, None);
         let group = groups.index_of(subset).and_then(|it| groups.group(it));
         group.map_or_else(Selected::default, |group| Selected {
