@@ -8,6 +8,7 @@ pub(crate) mod io;
 pub(crate) mod properties;
 pub(crate) mod proxy_protocol;
 pub(crate) mod reserved;
+pub(crate) mod tcp_state;
 pub(crate) mod timer;
 pub(crate) mod turn;
 pub(crate) mod udp;

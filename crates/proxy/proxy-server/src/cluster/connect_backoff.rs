@@ -65,6 +65,11 @@ impl ConnectBackoff {
         self.set((!reached).then(|| Instant::now() + BACKOFF));
     }
 
+    /// Renews the back-off, if there is one, so that no request has to test the endpoint.
+    pub(super) fn extend(&self) {
+        self.record(self.until.get().is_none());
+    }
+
     /// Whether the back-off is in effect at `now`.
     pub(super) fn is_active(&self, now: Instant) -> bool {
         self.until.get().is_some_and(|until| now < until)

@@ -18,13 +18,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard};
-use proxy_config::compiled::{CompiledConfig, Edition, Instance, ResourceName, is_workload_ip};
+use proxy_config::compiled::{
+    CompiledConfig, Edition, Endpoint, Instance, ResourceName, is_workload_ip,
+};
 use proxy_filters::DialPolicy;
 use tokio::net::TcpStream;
 
 use self::claims::{AddressClaim, ClaimId, Claims, destination, is_foreign};
 use self::socket::{SocketSource, behind_nat, connect_masked};
 use self::teams::{Teams, teams_of};
+use super::reachability::Reachability;
 use crate::net::io::connect_unix;
 
 /// Knows how the instances of this node are reached. Clones share their state.
@@ -37,6 +40,7 @@ struct Shared {
     state: RwLock<State>,
     /// Grows after each change of `state`.
     version: AtomicU64,
+    reachability: Reachability,
 }
 
 #[derive(Debug, Default)]
@@ -91,6 +95,10 @@ impl LocalDialer {
             id: self.edit(|state| state.claims.add(claim)),
             dialer: self.clone(),
         }
+    }
+
+    pub(crate) fn reachability(&self) -> &Reachability {
+        &self.0.reachability
     }
 
     pub(crate) fn apply(&self, config: &CompiledConfig) {
@@ -221,6 +229,26 @@ impl Dialer {
     pub(super) fn is_granted(&self, address: SocketAddr, socket: Option<&str>) -> bool {
         let team = self.local.read().teams.get(&self.namespace).cloned();
         self.service.is_some() || team.is_none_or(|it| it.allows(address, socket))
+    }
+
+    pub(crate) fn reachability(&self) -> &Reachability {
+        self.local.reachability()
+    }
+
+    /// The address by which `endpoint` may fall silent. `None` if it has no ordinary TCP socket, or is
+    /// an instance on this node.
+    pub(crate) fn remote_address(&self, endpoint: &Endpoint) -> Option<SocketAddr> {
+        Reachability::address_of(endpoint).filter(|address| match &endpoint.instance {
+            Some(instance) => instance.node.as_str() != &*self.local.0.node,
+            None => self.access(*address, None) == Access::Direct,
+        })
+    }
+
+    /// Has `address` dialled in the background, if this cluster may connect to it.
+    pub(crate) fn suspect(&self, address: SocketAddr) {
+        if self.access(address, None) == Access::Direct {
+            self.reachability().suspect(address);
+        }
     }
 
     /// Changes when the result of [`Self::access`] may have.

@@ -34,6 +34,7 @@ use tokio::time::Instant;
 
 use crate::cluster::outlier::counters::ManagerWaker;
 use crate::cluster::outlier::detector::OutlierDetector;
+use crate::cluster::reachability::{Addresses, Reachability};
 use crate::cluster::shared::ClusterShared;
 use crate::executor::{Executor, spawn_polling};
 pub use updates::ClusterUpdates;
@@ -57,6 +58,7 @@ pub(crate) struct ClusterManager {
 #[derive(Debug, Default)]
 struct Inbox {
     health: Option<Arc<HealthView>>,
+    unreachable: Option<Addresses>,
     config: Option<(Arc<CompiledConfig>, SharedClusters)>,
     discovered: BTreeMap<DiscoveryTarget, Arc<[Endpoint]>>,
     /// Whether each Service's discovered endpoints are only a sample.
@@ -94,6 +96,18 @@ impl ClusterManager {
             builder.spawn(move || ManagerThread::new(thread_inbox, updates, build_groups).run())?;
         let thread = thread.thread().clone();
         Ok(Self { inbox, thread })
+    }
+
+    /// Keeps the endpoints that `reachability` cannot reach out of service.
+    pub(crate) fn following(self, reachability: &Reachability) -> Self {
+        let (inbox, thread) = (Arc::downgrade(&self.inbox), self.thread.clone());
+        reachability.observe(move |unreachable| {
+            if let Some(inbox) = inbox.upgrade() {
+                inbox.lock().unreachable = Some(unreachable);
+                thread.unpark();
+            }
+        });
+        self
     }
 
     /// Updates endpoint health asynchronously.
@@ -146,6 +160,7 @@ struct ManagerThread {
     unannounced: Vec<Arc<str>>,
     waiting: Vec<oneshot::Sender<()>>,
     health: Arc<HealthView>,
+    unreachable: Addresses,
     /// The config that `clusters` reflects.
     config: Arc<CompiledConfig>,
     clusters: BTreeMap<Arc<str>, ManagedCluster>,
@@ -172,6 +187,7 @@ impl ManagerThread {
             unannounced: Vec::new(),
             waiting: Vec::new(),
             health: Arc::default(),
+            unreachable: Arc::default(),
             config: Arc::default(),
             clusters: BTreeMap::new(),
             sweeps: SweepSchedule::default(),
@@ -231,6 +247,14 @@ impl ManagerThread {
                 // An ejected endpoint turns unhealthy without a change of the endpoint set.
                 if is_stale || managed.cluster.closes_sessions() {
                     self.queue.push(change.cluster.clone(), managed.priority());
+                }
+            }
+        }
+        if let Some(unreachable) = inbox.unreachable {
+            self.unreachable = unreachable;
+            for (key, managed) in &mut self.clusters {
+                if managed.update_unreachable(&self.unreachable) {
+                    self.queue.push(key.clone(), managed.priority());
                 }
             }
         }
@@ -297,7 +321,9 @@ impl ManagerThread {
             shared: shared.clone(),
             detector,
             hold: passed,
+            unreachable: Vec::new(),
         };
+        managed.update_unreachable(&self.unreachable);
         managed.hold.update(&managed.cluster, &self.health);
         let priority = managed.priority().min(Priority::BlocksApply);
         self.queue.push(cluster.key.clone(), priority);
@@ -331,6 +357,7 @@ impl ManagerThread {
             return;
         }
         managed.cluster = cluster;
+        managed.update_unreachable(&self.unreachable);
         managed.hold.update(&managed.cluster, &self.health);
         self.queue.push(key.clone(), managed.priority());
         self.update_detector(key);

@@ -22,6 +22,7 @@ use self::http2::Http2Pool;
 use self::service_link::{CallerIdentity, ServiceLink};
 use super::attempts::EndpointAttempts;
 use super::connect_backoff::{ConnectBackoff, ConnectBackoffs};
+use super::contact::Contact;
 use super::dialer::{Access, Dialer};
 use super::shared::{ClusterShared, Permit};
 use crate::net::io::{Reader, Writer, reset};
@@ -144,6 +145,7 @@ pub(crate) struct Connection {
     pub(crate) owner: Option<Owner>,
     /// The identities on it, if it leads to an instance of a Service.
     pub(super) link: Option<Rc<ServiceLink>>,
+    pub(crate) contact: Rc<Contact>,
     /// When the endpoint is about to close it, if its last response announced that.
     pub(crate) reusable_until: Option<Instant>,
     pub(super) lifetime: Lifetime,
@@ -396,6 +398,12 @@ impl Endpoint {
         self.retain_idle(|idle| !idle.connection.is_orphan());
     }
 
+    /// Closes the idle connections whose acknowledgement is overdue.
+    pub(super) fn close_stalled(&self) {
+        self.retain_idle(|idle| !idle.connection.contact.is_stalled());
+        self.http2.close_stalled();
+    }
+
     fn retain_idle(&self, keeps: impl Fn(&Idle) -> bool) {
         self.idle.borrow_mut().retain(|idle| {
             let stays = keeps(idle);
@@ -476,6 +484,7 @@ mod tests {
             let stream = TcpStream::connect(address).await.unwrap();
             let (reader, writer) = Stream::from(stream).split();
             let connection = Connection {
+                contact: Rc::new(Contact::unwatched(reader.socket_owner())),
                 reader,
                 writer,
                 reused: false,

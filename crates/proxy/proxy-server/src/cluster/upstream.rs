@@ -6,6 +6,7 @@
 pub(crate) mod connect;
 pub(crate) mod connect_error;
 pub(crate) mod http2;
+pub(crate) mod monitor;
 mod named;
 pub(crate) mod pick;
 pub(crate) mod service;
@@ -22,6 +23,7 @@ use proxy_config::compiled::{Cluster, UpstreamHttp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use self::monitor::ConnectionMonitor;
 use crate::cluster::endpoint_set::EndpointSet;
 use crate::cluster::outlier::counters::OutlierCounters;
 use crate::cluster::pool::{Connection, Endpoint};
@@ -60,6 +62,8 @@ pub(crate) struct Upstream {
     /// When in-flight requests are terminated, once the cluster has been removed from the config.
     /// Shared with this upstream's successors.
     pub(crate) drain_deadline: Rc<Cell<Option<Instant>>>,
+    /// Shared by all upstreams of the worker.
+    pub(crate) monitor: Rc<ConnectionMonitor>,
     /// The number of this worker's requests that are waiting at the connection limit.
     waiting: Cell<u32>,
     freed: Notify,
@@ -108,18 +112,8 @@ impl Upstream {
         let now = Instant::now();
         let drain_deadline =
             previous.map_or_else(Rc::default, |previous| previous.drain_deadline.clone());
-        // Existing connections cannot change their TLS, PROXY protocol or HTTP settings. They
-        // would also hide stricter limits until long after the roll-out that brought them.
-        let previous = previous.filter(|previous| {
-            let old = &previous.cluster;
-            old.tls == cluster.tls
-                && old.service == cluster.service
-                && old.proxy_protocol == cluster.proxy_protocol
-                && old.http == cluster.http
-                && old.connections == cluster.connections
-                && old.limits.connections <= cluster.limits.connections
-                && old.connect_timeout <= cluster.connect_timeout
-        });
+        let monitor = previous.map_or_else(Rc::default, |previous| previous.monitor.clone());
+        let previous = previous.filter(|previous| keeps_connections(&previous.cluster, &cluster));
         let existing = previous.iter().flat_map(|previous| &previous.endpoints);
         let existing: HashMap<SocketAddr, &Rc<Endpoint>> = existing
             .map(|endpoint| (endpoint.address, endpoint))
@@ -161,6 +155,7 @@ impl Upstream {
             is_sample: Cell::new(endpoint_set.is_sample),
             youngest_since: Cell::new(None),
             drain_deadline,
+            monitor,
             waiting: Cell::new(0),
             freed: Notify::new(),
         };
@@ -265,4 +260,16 @@ impl Upstream {
             }
         }
     }
+}
+
+/// Existing connections cannot change their TLS, PROXY protocol or HTTP settings. They would also hide
+/// stricter limits until long after the roll-out that brought them.
+fn keeps_connections(old: &Cluster, new: &Cluster) -> bool {
+    old.tls == new.tls
+        && old.service == new.service
+        && old.proxy_protocol == new.proxy_protocol
+        && old.http == new.http
+        && old.connections == new.connections
+        && old.limits.connections <= new.limits.connections
+        && old.connect_timeout <= new.connect_timeout
 }

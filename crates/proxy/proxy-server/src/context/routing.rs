@@ -13,7 +13,7 @@ use proxy_config::compiled::{Cluster, CompiledConfig};
 use tokio::time::Instant;
 
 use crate::by_address::ByAddress;
-use crate::cluster::{EndpointSet, SharedClusters, Upstream};
+use crate::cluster::{ConnectionMonitor, EndpointSet, SharedClusters, Upstream};
 use crate::context::active_listener::ActiveListener;
 use crate::context::own_listeners::{OwnEndpoints, OwnListeners};
 use crate::net::bind::{BindAddress, Transport};
@@ -43,6 +43,7 @@ pub(crate) struct Routing {
     /// Shared by the worker's successive configs.
     upstreams: Rc<RefCell<Upstreams>>,
     drain_deadlines: Rc<DrainDeadlines>,
+    monitor: Rc<ConnectionMonitor>,
     /// The number of clusters that send a PROXY header.
     proxy_protocol_clusters: usize,
     own_listeners: OwnListeners,
@@ -159,6 +160,7 @@ impl Routing {
             worker,
             upstreams: previous.upstreams.clone(),
             drain_deadlines: previous.drain_deadlines.clone(),
+            monitor: previous.monitor.clone(),
             proxy_protocol_clusters,
             own_listeners: OwnListeners::new(&snapshot.listeners),
         }
@@ -179,6 +181,7 @@ impl Routing {
             worker: self.worker,
             upstreams: Rc::new(RefCell::new(used)),
             drain_deadlines: self.drain_deadlines.clone(),
+            monitor: self.monitor.clone(),
             proxy_protocol_clusters: self.proxy_protocol_clusters,
             own_listeners: OwnListeners::new(&next.listeners),
         }
@@ -233,6 +236,7 @@ impl Routing {
             upstream.shared.used_services.insert(&service.name);
         }
         upstream.drain_deadline = self.drain_deadlines.get(&cluster.key);
+        upstream.monitor = self.monitor.clone();
         let mut used = self.upstreams.borrow_mut();
         if Arc::ptr_eq(&used.config, &self.config) {
             Some(used.put(upstream))
@@ -253,6 +257,12 @@ impl Routing {
                 all.iter().for_each(|key| used.refresh(key));
             }
         }
+    }
+
+    /// Looks for silent upstream connections. Returns whether a request waits on one.
+    pub(crate) fn monitor_connections(&self) -> bool {
+        let used = self.upstreams.borrow();
+        self.monitor.tick(|key| used.by_key.get(key).cloned())
     }
 
     /// Closes expired idle connections, and forgets finished drains.

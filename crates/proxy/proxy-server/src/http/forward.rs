@@ -27,6 +27,7 @@ mod response_buffer;
 mod retry_policy;
 mod retry_state;
 mod reuse;
+mod silence;
 mod span;
 mod tunnel;
 pub(crate) mod upgrade;

@@ -119,6 +119,7 @@ impl ProxyServer {
                 commands: inbox,
                 cluster_updates: cluster_updates.clone(),
                 heartbeat: liveness.heartbeat(index),
+                reachability: (index == 0).then(|| local_dialer.reachability().clone()),
             };
             runtime_metrics.push(thread.spawn(executor)?);
             workers.push(commands);
@@ -134,7 +135,8 @@ impl ProxyServer {
         Ok(Self {
             workers,
             liveness,
-            cluster_manager: ClusterManager::start(updates_sender, executor)?,
+            cluster_manager: ClusterManager::start(updates_sender, executor)?
+                .following(local_dialer.reachability()),
             cluster_updates,
             local_dialer,
             used_services: UsedServices::default(),

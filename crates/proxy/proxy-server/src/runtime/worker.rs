@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::cluster::ClusterUpdates;
+use crate::cluster::{ClusterUpdates, Reachability};
 use crate::context::pacing::Pace;
 use crate::context::{NodeHandles, Worker};
 use crate::executor::Executor;
@@ -22,7 +22,7 @@ use crate::runtime::command::Command;
 use crate::runtime::listeners::Listeners;
 use crate::runtime::liveness::Heartbeat;
 
-/// How often a worker closes expired idle connections and flushes its access log and spans.
+/// How often a worker examines its upstream connections and flushes its access log and spans.
 const TICK: Duration = Duration::from_millis(500);
 
 /// The parameters of a worker thread.
@@ -36,6 +36,8 @@ pub(crate) struct WorkerThread {
     /// Announces new endpoint sets.
     pub(crate) cluster_updates: ClusterUpdates,
     pub(crate) heartbeat: Arc<Heartbeat>,
+    /// Set for the one worker that dials suspects.
+    pub(crate) reachability: Option<Reachability>,
 }
 
 impl WorkerThread {
@@ -77,7 +79,11 @@ impl WorkerThread {
             mut commands,
             mut cluster_updates,
             heartbeat,
+            reachability,
         } = self;
+        if let Some(reachability) = reachability {
+            spawn_local(reachability.run());
+        }
         let worker = Worker::new(index, connections_max, node);
         let worker = Rc::new(worker);
         let paced = worker.clone();
@@ -137,6 +143,9 @@ impl WorkerThread {
 
 /// Closes what has expired, and publishes the worker's statistics.
 fn sweep(worker: &Worker, now: Instant) {
+    if worker.routing().monitor_connections() {
+        worker.in_flight.wake_all();
+    }
     worker.routing().sweep(now);
     worker.filters.sweep();
     worker.expire_parked(now);

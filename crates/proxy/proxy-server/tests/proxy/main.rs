@@ -53,6 +53,7 @@ mod route_actions;
 mod route_drain;
 mod routing;
 mod service_port;
+mod silent_machines;
 mod subsets;
 mod tcp;
 mod tls;

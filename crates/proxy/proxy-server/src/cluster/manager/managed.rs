@@ -14,6 +14,7 @@ use crate::cluster::endpoint_set::{EndpointSet, eligible_since};
 use crate::cluster::outlier::counters::ManagerWaker;
 use crate::cluster::outlier::detector::OutlierDetector;
 use crate::cluster::outlier::ejections::Ejections;
+use crate::cluster::reachability::{Addresses, Reachability};
 use crate::cluster::shared::ClusterShared;
 
 /// The manager's state for one cluster.
@@ -26,6 +27,8 @@ pub(super) struct ManagedCluster {
     /// Present if outlier detection is enabled.
     pub(super) detector: Option<OutlierDetector>,
     pub(super) hold: Hold,
+    /// The indices of the endpoints that this node cannot reach, ascending.
+    pub(super) unreachable: Vec<usize>,
 }
 
 impl ManagedCluster {
@@ -41,6 +44,23 @@ impl ManagedCluster {
             None if had_detector => drop(self.shared.ejections.replace(Ejections::default())),
             None => {}
         }
+    }
+
+    /// Finds the endpoints at these addresses, and has them dialled further. Returns whether they are
+    /// others than before.
+    pub(super) fn update_unreachable(&mut self, addresses: &Addresses) -> bool {
+        let before = std::mem::take(&mut self.unreachable);
+        let (dialer, endpoints) = (&self.shared.dialer, self.cluster.endpoints.iter());
+        for (index, endpoint) in endpoints.enumerate().take_while(|_| !addresses.is_empty()) {
+            if Reachability::address_of(endpoint)
+                .is_some_and(|address| addresses.contains(&address))
+                && let Some(address) = dialer.remote_address(endpoint)
+            {
+                dialer.reachability().note_used(address);
+                self.unreachable.push(index);
+            }
+        }
+        self.unreachable != before
     }
 
     pub(super) fn priority(&self) -> Priority {
@@ -66,7 +86,10 @@ impl ManagedCluster {
             true => Availability::new(&self.cluster, health, ejected),
             false => Availability::new(&self.cluster, &HealthView::default(), ejected),
         };
-        self.hold.apply(&self.cluster, availability)
+        self.hold.apply(
+            &self.cluster,
+            availability.with_unreachable(&self.unreachable),
+        )
     }
 
     /// Ends the ejection of endpoints that health checks saw go from unhealthy to healthy.

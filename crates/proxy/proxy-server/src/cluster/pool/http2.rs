@@ -13,8 +13,9 @@ use tokio::task::spawn_local;
 use tokio::time::Instant;
 
 use self::driver::Driver;
+use crate::cluster::contact::Contact;
 use crate::cluster::pool::client_session::Owner;
-use crate::cluster::pool::service_link::{Fallback, ServiceLink};
+use crate::cluster::pool::service_link::ServiceLink;
 use crate::cluster::pool::{Connection, ConnectionScope, Lifetime};
 use crate::net::io::reunite;
 use crate::net::turn;
@@ -63,6 +64,7 @@ struct Http2Connection {
     /// The client that it is private to, because it may be authenticated as that client.
     owner: Option<Owner>,
     link: Option<Rc<ServiceLink>>,
+    contact: Rc<Contact>,
     changed: Rc<Notify>,
     /// Notified when the endpoint's SETTINGS arrive or the connection ends.
     settings_received: Rc<Notify>,
@@ -118,6 +120,7 @@ impl Http2Connection {
             false => self.options.max_concurrent_streams as usize,
         };
         self.streams.get() < self.client.stream_limit().unwrap_or(1).min(own_limit)
+            && !self.contact.is_stalled()
     }
 
     fn awaits_settings(&self) -> bool {
@@ -165,13 +168,9 @@ impl StreamSlot {
         self.connection.client.has_failed()
     }
 
-    /// Completes when a service call should stop waiting for its response, because the instance's
-    /// node is silent. Never completes for a Cluster.
-    pub(crate) async fn abandoned(&self, fallback: impl Fn() -> Fallback) {
-        match &self.connection.link {
-            Some(link) => link.abandoned(fallback).await,
-            None => std::future::pending().await,
-        }
+    #[inline(always)]
+    pub(crate) fn contact(&self) -> &Contact {
+        &self.connection.contact
     }
 
     /// The handle that opens the stream.
@@ -219,6 +218,7 @@ impl Http2Pool {
             sni,
             owner,
             link,
+            contact,
             ..
         } = *connection;
         if let Some(link) = &link {
@@ -228,8 +228,14 @@ impl Http2Pool {
         let config = settings::shared(cluster.http2, limits.bytes);
         let (connection, client) = http2_proto::Connection::client(config);
         let settings_received = Rc::<Notify>::default();
+        let transport = Rc::new(RefCell::new(Transport::new(
+            connection,
+            reunite(reader, writer),
+        )));
+        contact.move_to(Rc::<RefCell<Transport>>::downgrade(&transport));
         let driver = Driver {
-            transport: Transport::new(connection, reunite(reader, writer)),
+            transport,
+            contact: contact.clone(),
             keepalive: cluster.connections.keepalive,
             link: link.clone(),
             changed: self.changed.clone(),
@@ -250,6 +256,7 @@ impl Http2Pool {
             sni,
             owner,
             link,
+            contact,
             changed: self.changed.clone(),
             settings_received,
         });
@@ -345,6 +352,7 @@ impl Http2Pool {
                 && open.caller() == pending.caller.as_ref()
                 && !open.is_exclusive
                 && open.awaits_settings()
+                && !open.contact.is_stalled()
         };
         let unsettled = open.iter().filter(awaits_settings).count();
         pending.waiting.get() < (pending.opening.get() + unsettled) * streams_each
@@ -371,6 +379,12 @@ impl Http2Pool {
     pub(crate) fn close_all_idle(&self) {
         let mut open = self.open.borrow_mut();
         open.retain(|open| open.streams.get() > 0);
+    }
+
+    /// Closes those of them whose acknowledgement is overdue.
+    pub(crate) fn close_stalled(&self) {
+        let mut open = self.open.borrow_mut();
+        open.retain(|open| open.streams.get() > 0 || !open.contact.is_stalled());
     }
 
     /// Closes one connection that has no streams. Returns whether there was one.

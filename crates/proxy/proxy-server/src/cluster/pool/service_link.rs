@@ -3,9 +3,9 @@
 //! A connection carries the calls of one caller. It gets no new streams once a certificate is about
 //! to expire or was replaced, and is closed when either identity is revoked.
 //!
-//! A silent node gets no new calls either, but established streams last for the Service's
-//! `outage_timeout`. PING is used only while a call waits for its response, and TCP keepalive
-//! otherwise: after an outage, the retransmission back-off of a lost PING would delay all streams.
+//! Established streams outlast a silent node for the Service's `outage_timeout`. A node whose process
+//! hangs still acknowledges TCP, so PING adds to the evidence of the connection's [`Contact`]. It is used
+//! only while a call waits: after an outage, the retransmission back-off of a lost PING delays all streams.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -17,9 +17,9 @@ use proxy_config::compiled::{Caller, ResourceName};
 use socket2::{SockRef, TcpKeepalive};
 use tls::service::{Authenticated, ConnectionState, ServiceCertificates, ServiceId};
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use crate::cluster::contact::Contact;
 use crate::cluster::pool::Endpoint;
 use crate::net::clock::unix_seconds;
 use crate::protocol::http2::keepalive::IoActivity;
@@ -32,33 +32,8 @@ const TICK: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same while the instance is unhealthy, as it is when gossip declares its node down.
 const UNHEALTHY_PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a call that was sent to a silent node waits, if there is no other instance.
-const NEW_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest time between TCP keepalive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
-
-/// What would become of a call that stopped waiting for its instance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fallback {
-    /// The node retries it at another instance.
-    Retry,
-    /// It fails, and its caller can repeat it at another instance.
-    Caller,
-    /// There is no other instance.
-    None,
-}
-
-impl Fallback {
-    /// Whether to give up after this much silence. A call `is_new` if its node was last heard
-    /// before it; an older one is a session, such as a long poll or a quiet gRPC stream.
-    fn gives_up(self, is_new: bool, silence: Duration) -> bool {
-        match self {
-            Self::Retry => true,
-            Self::Caller => is_new,
-            Self::None => is_new && silence >= NEW_CALL_TIMEOUT,
-        }
-    }
-}
 
 /// Makes the kernel close a connection between nodes whose peer is unreachable for `timeout`.
 pub(crate) fn limit_outage(socket: &TcpStream, timeout: Duration) {
@@ -109,23 +84,6 @@ pub(crate) struct ServiceLink {
     /// A stream was opened since the last tick.
     has_new_stream: Cell<bool>,
     outage_timeout: Duration,
-    /// The number of calls that wait for a response head.
-    waiting: Cell<usize>,
-    /// The number of ticks in which data has arrived.
-    heard: Cell<u64>,
-    /// How long a PING has been outstanding without any data.
-    silence: Cell<Duration>,
-    /// Notified at each tick after the PING timeout.
-    overdue: Notify,
-}
-
-/// Counts a waiting call until it is dropped.
-struct WaitingCall<'a>(&'a Cell<usize>);
-
-impl Drop for WaitingCall<'_> {
-    fn drop(&mut self) {
-        self.0.update(|count| count - 1);
-    }
 }
 
 /// It only ever gets worse.
@@ -153,10 +111,6 @@ impl ServiceLink {
             has_streams: Cell::new(false),
             has_new_stream: Cell::new(false),
             outage_timeout,
-            waiting: Cell::new(0),
-            heard: Cell::new(0),
-            silence: Cell::default(),
-            overdue: Notify::new(),
         }
     }
 
@@ -203,36 +157,26 @@ impl ServiceLink {
         self.validity.update(|known| known.max(found));
     }
 
-    /// Completes when a call that is sent now should stop waiting for its response.
-    pub(super) async fn abandoned(&self, fallback: impl Fn() -> Fallback) {
-        self.waiting.update(|count| count + 1);
-        let (_waiting, heard) = (WaitingCall(&self.waiting), self.heard.get());
-        loop {
-            self.overdue.notified().await;
-            // The first tick also counts data from before the call.
-            let is_new = self.heard.get() <= heard + 1;
-            if fallback().gives_up(is_new, self.silence.get()) {
-                return;
-            }
-        }
-    }
-
     /// Completes when the connection must be closed together with its streams.
     ///
     /// Silence is counted in ticks, so that a stall of this worker is not blamed on the peer.
-    pub(super) async fn watch(&self, pinger: Pinger, activity: &IoActivity) {
+    pub(super) async fn watch(&self, pinger: Pinger, activity: &IoActivity, contact: &Contact) {
         while self.tick().await {
-            let is_awaited = self.has_new_stream.take() || self.waiting.get() > 0;
-            if !self.has_heard(activity) && is_awaited && !self.ping(&pinger, activity).await {
+            let is_awaited = self.has_new_stream.take() || contact.is_awaited();
+            if !activity.take_received()
+                && is_awaited
+                && !self.ping(&pinger, activity, contact).await
+            {
                 return;
             }
+            contact.set_ping_silence(None);
         }
     }
 
     /// Waits for the acknowledgement of a PING. Returns false if the connection must be closed.
-    async fn ping(&self, pinger: &Pinger, activity: &IoActivity) -> bool {
+    async fn ping(&self, pinger: &Pinger, activity: &IoActivity, contact: &Contact) -> bool {
         let (mut pong, mut is_reported) = (pin!(pinger.ping()), false);
-        self.silence.take();
+        let mut silence = Duration::ZERO;
         loop {
             tokio::select! {
                 biased;
@@ -242,12 +186,15 @@ impl ServiceLink {
                 },
             }
             // On a slow link, the acknowledgement is queued behind other data.
-            let silence = match self.has_heard(activity) {
-                true => Duration::ZERO,
-                false => self.silence.get() + TICK,
+            silence = if activity.take_received() {
+                Duration::ZERO
+            } else {
+                silence + TICK
             };
-            self.silence.set(silence);
-            if silence < self.ping_timeout() {
+            let is_overdue = silence >= self.ping_timeout();
+            // The PING followed a silent tick.
+            contact.set_ping_silence(is_overdue.then_some(silence + TICK));
+            if !is_overdue {
                 continue;
             }
             if !std::mem::replace(&mut is_reported, true) {
@@ -256,14 +203,7 @@ impl ServiceLink {
             if !self.has_streams.get() || silence >= self.outage_timeout {
                 return false;
             }
-            self.overdue.notify_waiters();
         }
-    }
-
-    fn has_heard(&self, activity: &IoActivity) -> bool {
-        let has_heard = activity.take_received();
-        self.heard.update(|ticks| ticks + u64::from(has_heard));
-        has_heard
     }
 
     /// Waits for one tick. Returns false if an identity has been revoked.

@@ -5,12 +5,12 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::io;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use proxy_config::compiled::{TcpKeepalive, UpstreamHttp};
+use proxy_config::compiled::UpstreamHttp;
 use proxy_config::normalize_host;
-use socket2::SockRef;
 use tls::TlsErrorKind;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -18,20 +18,24 @@ use tokio::time::{Instant, sleep};
 
 use super::connect_error::{ConnectDeadline, ConnectError};
 use super::{Upstream, service};
+use crate::cluster::contact::{Contact, set_keepalive};
 use crate::cluster::dialer::Access;
 use crate::cluster::pool::service_link::ServiceLink;
 use crate::cluster::pool::{
     Connection, ConnectionScope, Endpoint, Lifetime, OpenConnection, PoolKey,
 };
+use crate::cluster::reachability::proves_reach;
 use crate::cluster::shared::Permit;
 use crate::net::bind::leave_descriptors;
 use crate::net::io::{Alpn, HandshakeError, Stream};
 use crate::net::proxy_protocol::encode_header;
-use crate::net::timer::Timer;
+use crate::net::timer::{Elapsed, Timer, earlier};
 
 /// How often a request waiting at the connection limit checks whether another worker has freed a
 /// permit. A permit freed by its own worker wakes it immediately.
 pub(crate) const WAIT_TICK: Duration = Duration::from_millis(10);
+/// A connect that takes longer has lost a packet, which makes its endpoint a suspect.
+const SLOW_CONNECT: Duration = Duration::from_secs(1);
 /// The descriptors that upstream connections leave to the store. One HTTP/2 client can cause a
 /// thousand connections, so the limit on clients does not ensure this.
 const RESERVED_FDS: u64 = 128;
@@ -235,14 +239,17 @@ async fn open(
             return Ok((stream, None));
         }
         // Boxed, so that it does not enlarge the future of every other connection.
-        let (stream, link) = Box::pin(service::establish(upstream, target, scope.identity)).await?;
+        let establishing = service::establish(upstream, target, scope.identity, &is_connected);
+        let (stream, link) = Box::pin(establishing).await?;
         Ok((stream, Some(Rc::new(link))))
     };
     let record = |reached| target.backoff.record(reached);
     let may_be_mismatch = |rejected| {
         is_connected.get() && upstream.may_be_sni_mismatch(endpoint, scope.host, rejected)
     };
-    let (stream, link) = match timer.until(due, established).await {
+    let established = pin!(established);
+    let result = await_established(upstream, endpoint, timer, due, established, &is_connected);
+    let (stream, link) = match result.await {
         Ok(Ok(established)) => established,
         Ok(Err(error @ ConnectError::NoCertificate)) => return Err(error),
         Ok(Err(error)) => {
@@ -276,9 +283,45 @@ async fn open(
     };
     record(true);
     target.last_sni.replace(scope.host.map(Into::into));
-    Ok(new_connection(
-        upstream, scope, permit, stream, link, access,
-    ))
+    let connection = new_connection(upstream, scope, permit, stream, link, access);
+    if let Some(address) = upstream.remote_address(endpoint) {
+        upstream.watch(target, address, &connection.contact);
+    }
+    Ok(connection)
+}
+
+/// Waits until `due`, and makes the endpoint a suspect if its machine is slow to respond or absent.
+async fn await_established<T>(
+    upstream: &Upstream,
+    endpoint: usize,
+    timer: &mut Timer,
+    due: impl Fn() -> Option<Instant>,
+    mut established: impl Future<Output = Result<T, ConnectError>> + Unpin,
+    is_connected: &Cell<bool>,
+) -> Result<Result<T, ConnectError>, Elapsed> {
+    let suspect = || {
+        if let Some(address) = upstream
+            .remote_address(endpoint)
+            .filter(|_| !is_connected.get())
+        {
+            upstream.reachability().suspect(address);
+        }
+    };
+    let slow = Instant::now() + SLOW_CONNECT;
+    let result = timer
+        .until(|| earlier(due(), Some(slow)), &mut established)
+        .await;
+    match &result {
+        Ok(Err(ConnectError::Failed(error))) if proves_reach(Some(error)) == Some(false) => {
+            suspect()
+        }
+        Ok(_) => {}
+        Err(Elapsed) => {
+            suspect();
+            return timer.until(due, established).await;
+        }
+    }
+    result
 }
 
 fn new_connection(
@@ -291,6 +334,7 @@ fn new_connection(
 ) -> Box<Connection> {
     let (reader, writer) = stream.split();
     Box::new(Connection {
+        contact: Rc::new(Contact::new(reader.socket_owner(), &upstream.cluster)),
         reader,
         writer,
         reused: false,
@@ -375,49 +419,6 @@ async fn connect_socket(
     }
     // Otherwise small body writes would wait for acknowledgements.
     stream.set_nodelay(true)?;
-    if let Some(keepalive) = &upstream.cluster.connections.tcp_keepalive {
-        set_keepalive(&stream, keepalive)?;
-    }
+    set_keepalive(&stream, upstream.cluster.connections.tcp_keepalive.as_ref())?;
     Ok(stream)
-}
-
-/// Enables TCP keepalive.
-fn set_keepalive(stream: &TcpStream, keepalive: &TcpKeepalive) -> io::Result<()> {
-    let mut options = socket2::TcpKeepalive::new();
-    if let Some(time) = keepalive.time {
-        options = options.with_time(time);
-    }
-    if let Some(interval) = keepalive.interval {
-        options = options.with_interval(interval);
-    }
-    if let Some(probes) = keepalive.probes {
-        options = options.with_retries(probes);
-    }
-    SockRef::from(stream).set_tcp_keepalive(&options)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn sets_the_tcp_keepalive_options() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let stream = TcpStream::connect(listener.local_addr().unwrap())
-            .await
-            .unwrap();
-        let socket = SockRef::from(&stream);
-        assert!(!socket.keepalive().unwrap());
-        let keepalive = TcpKeepalive {
-            time: Some(Duration::from_secs(77)),
-            interval: Some(Duration::from_secs(7)),
-            probes: None,
-        };
-        let default_probes = socket.tcp_keepalive_retries().unwrap();
-        set_keepalive(&stream, &keepalive).unwrap();
-        assert!(socket.keepalive().unwrap());
-        assert_eq!(socket.tcp_keepalive_time().unwrap().as_secs(), 77);
-        assert_eq!(socket.tcp_keepalive_interval().unwrap().as_secs(), 7);
-        assert_eq!(socket.tcp_keepalive_retries().unwrap(), default_probes);
-    }
 }

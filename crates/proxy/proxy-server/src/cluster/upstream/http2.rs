@@ -166,7 +166,15 @@ pub(crate) async fn acquire_stream(
                 () = sleep(WAIT_TICK), if !is_connecting => {}
             }
         };
-        if timer.until(due, changed_or_tick).await.is_err() {
+        let waited = timer.until(due, changed_or_tick).await;
+        if is_connecting
+            && target.backoff.is_active(Instant::now())
+            && upstream.is_suspect(endpoint)
+        {
+            // The connect has timed out, and another would delay this request as long again.
+            return Err(ConnectError::TimedOut);
+        }
+        if waited.is_err() {
             let is_late = deadline.is_before(connect_deadline);
             return Err(match (is_late, is_full) {
                 (true, _) => ConnectError::DeadlineExceeded,

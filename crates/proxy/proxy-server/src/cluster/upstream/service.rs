@@ -13,6 +13,7 @@
 //!
 //! An application cannot cause that last reset, because its node passes no error code on.
 
+use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -79,6 +80,7 @@ pub(super) async fn establish(
     upstream: &Upstream,
     endpoint: &Rc<Endpoint>,
     identity: Option<CallerIdentity<'_>>,
+    is_connected: &Cell<bool>,
 ) -> Result<(Stream, ServiceLink), ConnectError> {
     let (Some(identity), Some(service), Some(instance)) =
         (identity, &upstream.cluster.service, &endpoint.instance)
@@ -94,6 +96,7 @@ pub(super) async fn establish(
     })?;
     let socket = TcpStream::connect(upstream.shared.dialer.service_port(instance)).await;
     let socket = socket.map_err(ConnectError::Failed)?;
+    is_connected.set(true);
     socket.set_nodelay(true).map_err(ConnectError::Failed)?;
     limit_outage(&socket, service.outage_timeout);
     let (stream, authenticated) = handshake(socket, session).await.map_err(|error| {

@@ -1,6 +1,7 @@
 //! The upstream side of a TCP connection: a socket, or a tunnel to an instance of a Service.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use http::StatusCode;
 use proxy_balance::PickContext;
@@ -9,7 +10,7 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{
-    AttemptOutcome, ConnectDeadline, ConnectError, Connection, ConnectionScope, Endpoint, Fallback,
+    AttemptOutcome, ConnectDeadline, ConnectError, Connection, ConnectionScope, Endpoint,
     InstanceWait, Negotiated, Permit, REDELIVERIES_MAX, Reuse, StreamSlot, Undelivered, Upstream,
     acquire_stream, connect,
 };
@@ -23,6 +24,8 @@ use crate::stats::flags::ResponseFlag;
 
 /// The maximum number of a Cluster's endpoints that are tried for one downstream connection.
 const CONNECT_ATTEMPTS_MAX: usize = 3;
+/// How often a tunnel that is being opened looks whether its connection has fallen silent.
+const SILENCE_TICK: Duration = Duration::from_millis(250);
 
 /// An established upstream side.
 #[derive(Debug)]
@@ -214,12 +217,20 @@ impl Dialer<'_> {
         let tunnel = tokio::select! {
             biased;
             opened = opened => opened.map_err(|_| Failure::Endpoint)??,
-            () = slot.abandoned(|| Fallback::Retry) => return Err(Failure::Endpoint),
+            () = fall_silent(&slot) => return Err(Failure::Endpoint),
         };
         Ok(Link::Tunnel {
             tunnel,
             _slot: slot,
             _permit: permit,
         })
+    }
+}
+
+/// Completes when the instance's node has fallen silent.
+async fn fall_silent(slot: &StreamSlot) {
+    let _awaiting = slot.contact().await_response();
+    while slot.contact().silence().is_none() {
+        sleep(SILENCE_TICK).await;
     }
 }

@@ -3,7 +3,6 @@
 mod http2_request;
 mod instance;
 mod open;
-mod silence;
 mod transport;
 
 use std::pin::pin;
@@ -179,6 +178,10 @@ fn classify(
             AttemptResult::Finished(Outcome::Disconnected)
         }
         ExchangeEnd::Retry => AttemptResult::Retry,
+        ExchangeEnd::Silent => {
+            request.upstream.counters().resets_sent.increment();
+            AttemptResult::Failed(AttemptFailure::Silent, ReplyReason::UpstreamClosed)
+        }
         ExchangeEnd::Upgraded | ExchangeEnd::UpgradeDeclined => {
             AttemptResult::Aborted(ReplyReason::UpgradeDeclined)
         }

@@ -10,7 +10,7 @@ use super::attempt::{attempt, wait_timeout_reason};
 use super::hedge::{self, Choice};
 use super::outcome::{AttemptResult, Outcome};
 use super::request::{InstanceTarget, UpstreamRequest};
-use super::retry_policy::AttemptFailure;
+use super::retry_policy::AttemptFailure::{NotSent, Refused, Silent};
 use super::retry_state::RetryState;
 use super::upload::Upload;
 use crate::cluster::{Pause, Undelivered};
@@ -148,6 +148,7 @@ async fn try_endpoints<W: ResponseWriter, B: RequestBody>(
                 continue;
             }
             AttemptResult::Stale(failure, reason) | AttemptResult::Failed(failure, reason) => {
+                retries.avoid(choice.endpoint);
                 if retries.is_refused_by_all(failure, context.upload)
                     && let Some(pause) = retries.claim_pause(Undelivered::Refused)
                 {
@@ -157,7 +158,7 @@ async fn try_endpoints<W: ResponseWriter, B: RequestBody>(
                     record.retry_denied = retries.denied;
                     return Ok(reason.into());
                 }
-                matches!(failure, AttemptFailure::NotSent | AttemptFailure::Refused)
+                matches!(failure, NotSent | Refused | Silent)
             }
         };
         retries.avoid(choice.endpoint);

@@ -23,15 +23,17 @@ use super::relay::{RelayError, relay};
 use super::request::UpstreamRequest;
 use super::retry_state::RetryState;
 use super::reuse::{UpstreamReuse, reuse_after};
+use super::silence::SilentWait;
 use super::span::TracedAttempt;
 use super::upload::UploadError;
+use crate::cluster::Contact;
 use crate::http::error_page;
 use crate::http::error_page::upstream::ReplaceableBody;
 use crate::http::filter::body::{BodyFilters, FilteredBody};
 use crate::http::filter::hold::EarlyBody;
 use crate::http::reply::{LocalReply, ReplyReason};
 use crate::http::request::client::Client;
-use crate::http::request::deadlines::{Timeout, within};
+use crate::http::request::deadlines::{Deadlines, Timeout, within};
 use crate::http::request::record::{MAX_STREAM_DURATION_EXPIRED, RequestRecord, status_class};
 use crate::net::turn;
 use crate::protocol::grpc;
@@ -70,12 +72,13 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         &mut self,
         reader: &mut impl ResponseReader,
         upload: Pin<&mut U>,
+        contact: &Contact,
     ) -> ExchangeEnd {
         let request = self.request;
         let uploading = &mut Uploading {
             upload: Some(upload),
         };
-        let framing = match self.read_final_head(reader, uploading).await {
+        let framing = match self.read_final_head(reader, uploading, contact).await {
             Ok(framing) => framing,
             Err(end) => {
                 if matches!(end, ExchangeEnd::Upgraded) {
@@ -169,7 +172,9 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         &mut self,
         reader: &mut impl ResponseReader,
         uploading: &mut Uploading<'_, U>,
+        contact: &Contact,
     ) -> Result<Framing, ExchangeEnd> {
+        let _awaiting = contact.await_response();
         let (request, started) = (self.request, self.started);
         let (deadlines, state) = (&request.context.deadlines, request.context.upload);
         let Client {
@@ -179,22 +184,30 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         } = &mut *self.client;
         loop {
             let read = {
-                let reading = pin!(reader.read_head(&request.head.method, response));
+                let mut reading = pin!(reader.read_head(&request.head.method, response));
+                // The worker's monitor wakes the task while the connection is silent.
+                let reading = pin!(poll_fn(|cx| {
+                    if let Poll::Ready(read) = reading.as_mut().poll(cx) {
+                        return Poll::Ready(read.map_err(|error| no_response(error, deadlines)));
+                    }
+                    let Some(silence) = contact.silence() else {
+                        return Poll::Pending;
+                    };
+                    let wait = SilentWait {
+                        request,
+                        retries: self.retries,
+                        endpoint: self.endpoint,
+                        started,
+                    };
+                    wait.end(silence)
+                        .map_or(Poll::Pending, |end| Poll::Ready(Err(end)))
+                }));
                 let work = pin!(uploading.alongside(reading, |cx| writer.poll_disconnect(cx)));
                 within(timer, || deadlines.response_head(started), work).await
             };
-            let framing = match read
+            let framing = read
                 .map_err(ExchangeEnd::TimedOut)?
-                .map_err(upload_failed)?
-            {
-                Ok(framing) => framing,
-                Err(error) => {
-                    return Err(match (error, deadlines.expired_end()) {
-                        (ResponseError::StreamReset, Some(end)) => ExchangeEnd::TimedOut(end.cause),
-                        _ => ExchangeEnd::NoResponse(error),
-                    });
-                }
-            };
+                .map_err(upload_failed)??;
             if let Some(handshake) = &request.upgrade
                 && let Some(end) = handshake.check(response, state.is_delivered.get())
             {
@@ -422,6 +435,14 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         self.record.is_truncated = true;
         self.record.connection = ConnectionOption::Close;
         ExchangeEnd::Truncated
+    }
+}
+
+/// The end of an exchange whose response head did not arrive.
+fn no_response(error: ResponseError, deadlines: &Deadlines<'_>) -> ExchangeEnd {
+    match (error, deadlines.expired_end()) {
+        (ResponseError::StreamReset, Some(end)) => ExchangeEnd::TimedOut(end.cause),
+        _ => ExchangeEnd::NoResponse(error),
     }
 }
 

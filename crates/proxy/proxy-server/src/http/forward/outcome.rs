@@ -69,6 +69,8 @@ pub(super) enum ExchangeEnd {
     Truncated,
     /// No response head arrived.
     NoResponse(ResponseError),
+    /// The endpoint fell silent before the response head, and the request goes to another.
+    Silent,
     /// A timeout expired before the response head.
     TimedOut(Timeout),
     /// The response was discarded in favour of a retry.

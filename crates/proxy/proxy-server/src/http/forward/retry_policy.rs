@@ -21,6 +21,8 @@ pub(super) enum AttemptFailure {
     Refused,
     /// The connection failed, or sent invalid HTTP, before a response head.
     Reset,
+    /// The endpoint fell silent, and it is already decided that the request may be sent again.
+    Silent,
     /// The per-try timeout expired.
     TimedOut,
     /// The response matches a retry condition.
@@ -62,7 +64,7 @@ pub(super) fn should_retry(
         AttemptFailure::NotSent => when.connect_failure || when.reset_before_request,
         // A refused request is as good as unsent, so `connect_failure` covers it too.
         AttemptFailure::Refused => when.refused_stream || when.connect_failure,
-        AttemptFailure::Reset | AttemptFailure::TimedOut => false,
+        AttemptFailure::Reset | AttemptFailure::Silent | AttemptFailure::TimedOut => false,
     }
 }
 

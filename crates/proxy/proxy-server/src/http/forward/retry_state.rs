@@ -31,7 +31,7 @@ pub(super) struct RetryState<'a> {
     /// `None` for a mirror, which does not wait.
     wait: Option<InstanceWait>,
     is_idempotent: bool,
-    /// How often the call has moved on from an instance that did not receive it.
+    /// How often the request has moved on without a retry.
     redeliveries: usize,
     /// The retries so far.
     pub(super) count: u32,
@@ -107,13 +107,12 @@ impl<'a> RetryState<'a> {
         self.count + self.resends < self.policy.times
     }
 
-    /// Whether the policy retries the request after a reset, provided that its body can be replayed.
-    pub(super) fn retries_reset(&self) -> bool {
-        let safety = RetrySafety {
-            idempotent: self.is_idempotent,
-            body_buffered: true,
-        };
-        self.has_retries_left() && should_retry(self.policy, AttemptFailure::Reset, safety)
+    /// Whether the request may go to another endpoint, although it has been sent to a silent one.
+    pub(super) fn may_leave_silent(&self, upload: &UploadState) -> bool {
+        let is_repeatable = self.is_idempotent && self.policy.times > 0;
+        self.redeliveries < REDELIVERIES_MAX
+            && upload.is_replayable.get()
+            && (is_repeatable || self.asks_for_retry(AttemptFailure::Reset, upload))
     }
 
     /// Whether the policy allows a second attempt beside the next one.
@@ -251,14 +250,7 @@ impl<'a> RetryState<'a> {
         if self.claim_redelivery(failure, upload) {
             return true;
         }
-        let safety = RetrySafety {
-            idempotent: self.is_idempotent,
-            body_buffered: match failure {
-                AttemptFailure::NotSent | AttemptFailure::Refused => upload.is_resendable.get(),
-                _ => upload.is_replayable.get(),
-            },
-        };
-        if !should_retry(self.policy, failure, safety) {
+        if !self.asks_for_retry(failure, upload) {
             return false;
         }
         let upstream = self.upstream;
@@ -270,21 +262,47 @@ impl<'a> RetryState<'a> {
         }
         self.retry_after = None;
         self.release_retry_permit();
-        self.retry_permit = upstream.shared.retry_permit(&upstream.cluster.limits);
-        if self.retry_permit.is_none() {
-            counters.retry_overflows.increment();
-            self.denied = Some(ResponseFlag::UpstreamOverflow);
-            return false;
+        // A request that no endpoint has received adds no load by going to another.
+        if failure != AttemptFailure::NotSent || !self.has_other_endpoint() {
+            self.retry_permit = upstream.shared.retry_permit(&upstream.cluster.limits);
+            if self.retry_permit.is_none() {
+                counters.retry_overflows.increment();
+                self.denied = Some(ResponseFlag::UpstreamOverflow);
+                return false;
+            }
         }
         self.count += 1;
         counters.retries.increment();
         true
     }
 
-    /// Whether to offer a call that no instance has received to another instance of its Service.
-    /// That adds no load, so neither the policy nor the budget applies.
+    fn asks_for_retry(&self, failure: AttemptFailure, upload: &UploadState) -> bool {
+        let safety = RetrySafety {
+            idempotent: self.is_idempotent,
+            body_buffered: match failure {
+                AttemptFailure::NotSent | AttemptFailure::Refused => upload.is_resendable.get(),
+                _ => upload.is_replayable.get(),
+            },
+        };
+        should_retry(self.policy, failure, safety)
+    }
+
+    /// Whether the request moves on without using up a retry or the budget: from an instance that did
+    /// not receive it, or from a machine that is silent.
     fn claim_redelivery(&mut self, failure: AttemptFailure, upload: &UploadState) -> bool {
-        let is_claimed = self.is_undelivered(failure, upload) && self.has_other_instance();
+        let is_unreached = || {
+            failure == AttemptFailure::NotSent
+                && self
+                    .failed
+                    .last()
+                    .is_some_and(|last| self.upstream.is_suspect(*last))
+                && self.asks_for_retry(failure, upload)
+        };
+        let is_claimed = if failure == AttemptFailure::Silent {
+            upload.is_replayable.get()
+        } else {
+            (self.is_undelivered(failure, upload) || is_unreached()) && self.has_other_endpoint()
+        };
         if is_claimed {
             self.redeliveries += 1;
             self.upstream.counters().retries.increment();
@@ -294,7 +312,7 @@ impl<'a> RetryState<'a> {
 
     /// Whether `failure` leaves a call undelivered, with no other instance to offer it to.
     pub(super) fn is_refused_by_all(&self, failure: AttemptFailure, upload: &UploadState) -> bool {
-        self.is_undelivered(failure, upload) && !self.has_other_instance()
+        self.is_undelivered(failure, upload) && !self.has_other_endpoint()
     }
 
     /// Whether the call waits for an instance of its Service to return. That is no retry either.
@@ -314,7 +332,7 @@ impl<'a> RetryState<'a> {
             && upload.is_resendable.get()
     }
 
-    fn has_other_instance(&self) -> bool {
+    fn has_other_endpoint(&self) -> bool {
         let (upstream, failed) = (self.upstream, &self.failed);
         self.redeliveries < REDELIVERIES_MAX
             && match self.instance_name {

@@ -2,16 +2,18 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, ready};
 use std::{io, mem};
 
 use bytes::BytesMut;
+use tokio::net::TcpStream;
 
 use super::batch::Member;
 use super::socket::ReadSize;
 use super::stream::Transport;
 use super::tls::Alpn;
+use crate::net::tcp_state::SocketOwner;
 
 /// The read half of a connection.
 #[derive(Debug)]
@@ -120,10 +122,21 @@ impl Reader {
         }
     }
 
+    /// The socket's owner, until the halves are dropped or joined.
+    pub(crate) fn socket_owner(&self) -> Weak<dyn SocketOwner> {
+        Rc::<Member>::downgrade(&self.socket)
+    }
+
     /// Frees the buffer if it is empty.
     pub(crate) fn shrink(&mut self) {
         if self.buffer.is_empty() {
             self.buffer = BytesMut::new();
         }
+    }
+}
+
+impl SocketOwner for Member {
+    fn with_socket(&self, action: &mut dyn FnMut(&TcpStream)) {
+        action(&self.socket.tcp());
     }
 }

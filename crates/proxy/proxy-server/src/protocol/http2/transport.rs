@@ -9,9 +9,11 @@ use std::time::Instant;
 
 use http2_proto::{Connection, WindowBudget};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 
 use super::keepalive::IoActivity;
 use crate::net::io::Stream;
+use crate::net::tcp_state::SocketOwner;
 
 /// The size of a read. After this much input, the task lets others run.
 const READ_BYTES: usize = 64 * 1024;
@@ -142,5 +144,11 @@ impl Transport {
         tracing::debug!(%error, "the socket of an HTTP/2 connection failed");
         self.is_ended = true;
         self.connection.abort();
+    }
+}
+
+impl SocketOwner for RefCell<Transport> {
+    fn with_socket(&self, action: &mut dyn FnMut(&TcpStream)) {
+        action(self.borrow().socket.socket());
     }
 }

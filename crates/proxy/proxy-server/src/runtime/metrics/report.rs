@@ -118,11 +118,13 @@ impl ProxyMetrics {
                 .cluster
                 .endpoints
                 .iter()
-                .filter_map(|endpoint| {
+                .enumerate()
+                .filter_map(|(index, endpoint)| {
                     let address = endpoint.address;
                     let verdict = probed.and_then(|report| report.verdicts.get(&address));
                     let ejection = ejected.remove(&address);
-                    let is_backing_off = shared.connect_backoffs.remaining(address, now).is_some();
+                    let is_backing_off = shared.connect_backoffs.remaining(address, now).is_some()
+                        || endpoint_set.groups.is_unreachable(index);
                     let is_notable = verdict.is_some() || ejection.is_some() || is_backing_off;
                     (is_notable || !request.notable_only).then(|| EndpointState {
                         address: endpoint.label(),

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::ProxyServer;
 use crate::cluster::ClusterShared;
+use crate::cluster::{DIAL_TIMEOUT, Reachability};
 use crate::files::status::FileRoots;
 use crate::http::explain_hash_key;
 use crate::stats::access_log::output::FailingLog;
@@ -93,11 +94,20 @@ impl ProxyServer {
     }
 
     /// The time remaining in an endpoint's connect back-off, if any worker is avoiding it after a
-    /// failed connection attempt.
+    /// failed connection attempt. For an unreachable endpoint, it is the time that a dial takes.
     pub fn connect_backoff(&self, cluster: &str, address: SocketAddr) -> Option<Duration> {
-        self.shared(cluster)?
-            .connect_backoffs
-            .remaining(address, Instant::now())
+        let shared = self.shared(cluster)?;
+        let endpoint_set = shared.endpoint_set.newest()?;
+        let mut endpoints = endpoint_set.cluster.endpoints.iter();
+        let index = endpoints.position(|endpoint| endpoint.address == address);
+        let is_unreachable = index.is_some_and(|index| endpoint_set.groups.is_unreachable(index));
+        let remaining = shared.connect_backoffs.remaining(address, Instant::now());
+        remaining.max(is_unreachable.then_some(DIAL_TIMEOUT))
+    }
+
+    /// Which addresses this node can reach.
+    pub fn reachability(&self) -> &Reachability {
+        self.local_dialer.reachability()
     }
 
     /// Whether an endpoint of `cluster` (`namespace/name`) gets none of the traffic for `subset`

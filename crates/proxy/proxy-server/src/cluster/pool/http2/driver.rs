@@ -1,5 +1,6 @@
 //! The task that runs an upstream HTTP/2 connection's I/O and keepalive.
 
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
@@ -9,6 +10,7 @@ use proxy_config::compiled::ConnectionKeepalive;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use crate::cluster::contact::Contact;
 use crate::cluster::pool::OpenConnection;
 use crate::cluster::pool::service_link::ServiceLink;
 use crate::cluster::shared::Permit;
@@ -20,7 +22,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The I/O half of an HTTP/2 connection.
 pub(super) struct Driver {
-    pub(super) transport: Transport,
+    /// The worker's monitor borrows it between two polls, for its socket.
+    pub(super) transport: Rc<RefCell<Transport>>,
+    pub(super) contact: Rc<Contact>,
     pub(super) keepalive: Option<ConnectionKeepalive>,
     /// Takes the place of `keepalive` on a connection to an instance of a Service.
     pub(super) link: Option<Rc<ServiceLink>>,
@@ -35,12 +39,13 @@ pub(super) struct Driver {
 
 impl Driver {
     /// Drives the connection until it closes, its keepalive fails, or an identity on it is revoked.
-    pub(super) async fn run(mut self) {
-        let transport = &mut self.transport;
-        let (pinger, activity) = (transport.connection.pinger(), transport.activity.clone());
+    pub(super) async fn run(self) {
+        let transport = &*self.transport;
+        let pinger = transport.borrow().connection.pinger();
+        let activity = transport.borrow().activity.clone();
         let abandoned = async {
             if let Some(link) = self.link {
-                return link.watch(pinger, &activity).await;
+                return link.watch(pinger, &activity, &self.contact).await;
             }
             ping_timeout(pinger, self.keepalive, activity).await;
             tracing::debug!("closing an upstream HTTP/2 connection after a PING timeout");
@@ -50,6 +55,7 @@ impl Driver {
             self.settings_received.notify_waiters();
         };
         let closed = poll_fn(|cx| {
+            let transport = &mut *transport.borrow_mut();
             let stream_limit = transport.connection.stream_limit();
             transport.read(cx);
             let _ = transport.poll_write(cx);
@@ -66,11 +72,12 @@ impl Driver {
         tokio::select! {
             biased;
             () = closed => {
-                let _ = timeout(CLOSE_TIMEOUT, poll_fn(|cx| transport.poll_write(cx))).await;
+                let flushed = poll_fn(|cx| transport.borrow_mut().poll_write(cx));
+                let _ = timeout(CLOSE_TIMEOUT, flushed).await;
             }
-            () = abandoned => transport.connection.abort(),
+            () = abandoned => transport.borrow().connection.abort(),
         }
-        if let Some(error) = transport.connection.error() {
+        if let Some(error) = transport.borrow().connection.error() {
             tracing::debug!(%error, "upstream HTTP/2 connection failed");
         }
         notify();

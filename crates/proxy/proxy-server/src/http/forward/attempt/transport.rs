@@ -5,7 +5,6 @@ use std::pin::pin;
 use proxy_config::compiled::ServiceProtocol;
 
 use super::http2_request::send_head;
-use super::silence::WatchedReader;
 use crate::cluster::{Connection, StreamSlot};
 use crate::http::forward::exchange::Exchange;
 use crate::http::forward::outcome::ExchangeEnd;
@@ -54,7 +53,9 @@ pub(super) async fn over_http1<W: ResponseWriter, B: RequestBody>(
     }
     let mut end = {
         let uploading = pin!(upload.run(&mut writer));
-        exchange.run(&mut reader, uploading).await
+        exchange
+            .run(&mut reader, uploading, &connection.contact)
+            .await
     };
     let ended = exchange.finish();
     if matches!(end, ExchangeEnd::Upgraded) {
@@ -114,11 +115,10 @@ pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
         exchange.retries.is_suspect,
         &mut body_bytes,
     );
-    let (reader, mut writer) = match sent {
+    let (mut reader, mut writer) = match sent {
         Ok(stream) => stream,
         Err(error) => return (ExchangeEnd::NoResponse(error), delivery),
     };
-    let mut reader = WatchedReader::new(reader, &slot, exchange);
     // From here on, the head may have been written whenever the connection fails.
     delivery.is_unsent = false;
     if is_upgrade {
@@ -126,7 +126,7 @@ pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
     }
     let mut end = {
         let uploading = pin!(upload.run(&mut writer));
-        exchange.run(&mut reader, uploading).await
+        exchange.run(&mut reader, uploading, slot.contact()).await
     };
     exchange.finish();
     if let ExchangeEnd::NoResponse(error) = end {

@@ -1,0 +1,88 @@
+//! What the kernel knows about the peer of a TCP connection (`TCP_INFO` in tcp(7)).
+
+use std::time::Duration;
+
+use nix::sys::socket::{getsockopt, setsockopt};
+use nix::{getsockopt_impl, libc, setsockopt_impl, sockopt_impl};
+use tokio::net::TcpStream;
+
+/// The value of `tcpi_state` after a reset or a timeout.
+const TCP_CLOSE: u8 = 7;
+/// Linux 6.15 and later have this option.
+const TCP_RTO_MAX_MS: libc::c_int = 44;
+/// The kernel's own limit for the time between two retransmissions.
+pub(crate) const RETRANSMIT_INTERVAL_DEFAULT: Duration = Duration::from_secs(120);
+
+/// Owns a socket, and lends it to code that runs outside the connection's task.
+pub(crate) trait SocketOwner {
+    fn with_socket(&self, action: &mut dyn FnMut(&TcpStream));
+}
+
+/// A sample of a connection's state.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct TcpState {
+    /// The time since the peer last sent an acknowledgement or new data.
+    pub(crate) quiet: Duration,
+    /// Whether that was a bare acknowledgement, which shows that the peer receives packets too.
+    pub(crate) was_bare_ack: bool,
+    /// The keepalive and window probes that have been sent since.
+    pub(crate) probes: u8,
+    /// Whether the oldest unacknowledged data has been retransmitted.
+    pub(crate) is_retransmitting: bool,
+    /// The bytes that the peer has acknowledged so far.
+    pub(crate) acknowledged: u64,
+    /// Whether the kernel doubles the time between its retransmissions or window probes.
+    pub(crate) is_backing_off: bool,
+}
+
+impl TcpState {
+    /// `None` if the connection has ended.
+    pub(crate) fn of(socket: &TcpStream) -> Option<Self> {
+        let info = getsockopt(socket, options::TcpInfo).ok()?;
+        let quiet_ms = info.last_ack_received_ms.min(info.last_data_received_ms);
+        (info.state != TCP_CLOSE).then(|| Self {
+            quiet: Duration::from_millis(quiet_ms.into()),
+            was_bare_ack: info.last_ack_received_ms < info.last_data_received_ms,
+            probes: info.probes,
+            is_retransmitting: info.retransmits > 0,
+            acknowledged: info.bytes_acked,
+            is_backing_off: info.backoff > 0,
+        })
+    }
+
+    /// Whether the peer owes an acknowledgement. A slow reader does not: it acknowledges window probes.
+    pub(crate) fn is_unacknowledged(self) -> bool {
+        self.is_retransmitting || self.probes > 0
+    }
+}
+
+/// Limits the time between two retransmissions or window probes. Returns whether the kernel can.
+pub(crate) fn limit_retransmit_interval(socket: &TcpStream, limit: Duration) -> bool {
+    setsockopt(socket, options::TcpRtoMax, &(limit.as_millis() as u32)).is_ok()
+}
+
+/// The options that nix does not define, declared with its macro for that purpose.
+#[allow(unreachable_pub)]
+mod options {
+    use super::{TCP_RTO_MAX_MS, getsockopt_impl, libc, setsockopt_impl, sockopt_impl};
+
+    /// The start of `struct tcp_info`, as of Linux 4.1.
+    #[derive(Debug, Clone, Copy)]
+    #[repr(C)]
+    pub struct Info {
+        pub(super) state: u8,
+        _congestion_state: u8,
+        pub(super) retransmits: u8,
+        pub(super) probes: u8,
+        pub(super) backoff: u8,
+        _options: [u8; 3],
+        _timeouts_sizes_and_segments: [u32; 11],
+        pub(super) last_data_received_ms: u32,
+        pub(super) last_ack_received_ms: u32,
+        _metrics_and_pacing: [u32; 15],
+        pub(super) bytes_acked: u64,
+    }
+
+    sockopt_impl!(TcpInfo, GetOnly, libc::IPPROTO_TCP, libc::TCP_INFO, Info);
+    sockopt_impl!(TcpRtoMax, SetOnly, libc::IPPROTO_TCP, TCP_RTO_MAX_MS, u32);
+}
