@@ -25,6 +25,7 @@ def skein(it: Scenario, machines: Sequence[Machine]) -> str:
         instances = [{"node": machine.name, "address": f"127.0.0.1:{UPSTREAM_PORT}"} for machine in machines]
         protocol = "tcp" if is_tcp else "http2" if is_h2 else "http"
         upstream |= {"kind": "Service", "protocol": protocol, "ports": [80], "instances": instances}
+        upstream |= {"outage_timeout": f"{it.outage_timeout}s"} if it.outage_timeout else {}
     else:
         upstream |= {"service": "app"} if it.upstream == "registered" else {"endpoints": addresses}
         upstream |= {"http": "h2"} if is_h2 else {}

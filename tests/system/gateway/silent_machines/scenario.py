@@ -60,12 +60,19 @@ class Scenario:
     # A `surge` at the fault needs new connections, whereas `steady` traffic leaves a large pool idle.
     traffic: Literal["steady", "surge", "idle"] = "steady"
     give_up: int = 20
+    # A Service's `outage_timeout`, in seconds.
+    outage_timeout: int | None = None
     proxy: Literal["skein", "haproxy"] = "skein"
 
     @property
     def backlog(self) -> int:
         """A full accept queue would reveal a hang."""
         return 64 if self.fault == "stall" else 1024
+
+    @property
+    def outlasts_outage(self) -> bool:
+        """Whether established connections wait for the machine, instead of ending so that clients go elsewhere."""
+        return self.endpoints == 1 or (self.upstream == "service" and not self.outage_timeout)
 
     def __str__(self) -> str:
         changed = [it.name for it in fields(self)[2:] if getattr(self, it.name) != it.default]
@@ -119,7 +126,8 @@ def draw(seed: int) -> Scenario:
         it = replace(it, endpoints=1) if is_sole else replace(it, upstream="cluster")
     if it.upstream == "service":
         # Each instance's machine has a node too.
-        it = replace(it, nodes=1)
+        is_limited = it.endpoints > 1 and fault in ("off", "partition") and random.random() < 0.5
+        it = replace(it, nodes=1, outage_timeout=20 if is_limited else None)
     if it.server == "nginx-h2" and (it.downstream == "tcp" or it.upstream == "address"):
         it = replace(it, server="nginx")
     return it

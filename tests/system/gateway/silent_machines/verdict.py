@@ -55,6 +55,12 @@ def is_repeatable(record: Record, it: Exchange) -> bool:
     return it.kind == "GET" and record.scenario.downstream != "tcp" and not (it.status == 200 and it.failed)
 
 
+def waits_from(record: Record, it: Exchange) -> float:
+    """A Service's TCP connections and begun responses last for its `outage_timeout`, or until the machine is back."""
+    is_established = record.scenario.downstream == "tcp" or it.status == 200
+    return record.repaired if is_established and record.scenario.outlasts_outage else record.injected
+
+
 def outage(record: Record) -> Findings:
     """Another endpoint works."""
     during = [it for it in record.requests if it.start < record.repaired]
@@ -73,7 +79,7 @@ def outage(record: Record) -> Findings:
         # A POST that may have arrived gets a 502 or a 504.
         "a request that was never sent failed": [it for it in during if it.status == 503],
         "a request in flight ended too late": [
-            it for it in others if it.end - max(it.start, record.injected) > ENDS_WITHIN
+            it for it in others if it.end - max(it.start, waits_from(record, it)) > ENDS_WITHIN
         ],
         "requests kept waiting for a silent machine": waited if len(waited) > WAITS_BY_CHANCE else [],
     }
@@ -97,7 +103,7 @@ def recovery(record: Record, since: float) -> Findings:
 
 def streams(record: Record) -> Findings:
     it, cut, lingering = record.scenario, [], []
-    may_end = it.fault == "off" or (it.fault == "partition" and it.endpoints > 1)
+    may_end = it.fault == "off" or (it.fault == "partition" and not it.outlasts_outage)
     for stream in record.streams:
         if not (may_end and stream.machine in record.victims):
             cut += [stream] * (not stream.woke)
@@ -106,7 +112,7 @@ def streams(record: Record) -> Findings:
         silent_since = max(record.injected, *(at for at in stream.arrivals if at < record.repaired))
         # A stream that outlasted a partition had to end only if that lasted too long.
         until = record.repaired if stream.woke else stream.end
-        lingering += [stream] * (until - (silent_since if it.endpoints > 1 else record.repaired) > ENDS_WITHIN)
+        lingering += [stream] * (until - (record.repaired if it.outlasts_outage else silent_since) > ENDS_WITHIN)
     return {"a stream was lost": cases(record, cut), "a stream ended too late": cases(record, lingering)}
 
 
