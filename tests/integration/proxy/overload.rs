@@ -84,3 +84,28 @@ fn descriptor_exhaustion_does_not_spin_the_cpu() {
     until("it accepts again", || status(node) == Some(200));
     drop(clients);
 }
+
+#[test]
+fn a_lack_of_descriptors_does_not_count_against_the_endpoint() {
+    let mesh = Mesh::start(1);
+    let upstream = Upstream::start("up", (mesh.subnet.ip(100), 8000));
+    mesh.apply(&upstream.config());
+    let node = &mesh.nodes[0];
+    let open = std::fs::read_dir(format!("/proc/{}/fd", node.pid())).unwrap();
+    // Enough to accept a client, but less than upstream connections must leave.
+    let few = Rlimit {
+        current: Some(open.count() as u64 + 5),
+        ..getrlimit(Resource::Nofile)
+    };
+    let pid = Pid::from_raw(i32::try_from(node.pid()).unwrap());
+    let before = prlimit(pid, Resource::Nofile, few).unwrap();
+    until("a request is rejected", || status(node) == Some(503));
+    prlimit(pid, Resource::Nofile, before).unwrap();
+    let metrics = node.admin("/metrics").unwrap().body;
+    let is_zero = |name: &str| {
+        let mut series = metrics.lines().filter(|line| line.starts_with(name));
+        series.all(|line| line.ends_with(" 0"))
+    };
+    assert!(is_zero("cluster_upstream_cx_connect_fail_total"));
+    assert!(!is_zero("cluster_upstream_cx_overflow_total"));
+}

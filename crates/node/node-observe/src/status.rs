@@ -15,3 +15,5 @@ pub mod publish;
 mod revision_clock;
 pub mod symptoms;
 mod voters;
+
+pub use self::process::memory_limit;

@@ -70,6 +70,7 @@ impl DataPlane {
             workers: options.workers,
             files_roots: options.files_roots.clone(),
             connections: file_limit::clients_max(),
+            cluster_capacity: file_limit::cluster_capacity(),
             data_dir: Some(options.data_dir.clone()),
             private_keys: Arc::new(data_keys.clone()),
             modules: modules.clone(),

@@ -1,5 +1,7 @@
 //! The limit on open files, and the proxy's share of it.
 
+use node_observe::status::memory_limit;
+use proxy_server::ClusterCapacity;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// File descriptors reserved for the store, gossip and the admin port.
@@ -23,6 +25,11 @@ pub(crate) fn raise() {
 pub(crate) fn clients_max() -> usize {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     usize::try_from(clients_for(files)).unwrap_or(usize::MAX)
+}
+
+/// What one cluster may take by default of the node's descriptors, and of its memory.
+pub(crate) fn cluster_capacity() -> ClusterCapacity {
+    ClusterCapacity::new(clients_max(), memory_limit())
 }
 
 /// Each client needs one descriptor, and its upstream another. With a very low limit, half is

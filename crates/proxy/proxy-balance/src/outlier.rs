@@ -1,7 +1,7 @@
 //! Outlier detection: which endpoints are ejected because of their responses, and for how long.
 //!
 //! Follows "Outlier detection" in Envoy's architecture overview. The caller counts requests and
-//! supplies time and randomness. An ejected endpoint is filtered like an unhealthy one.
+//! supplies time and randomness. Unlike in Envoy, the last usable endpoint is never ejected.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -86,6 +86,8 @@ struct EndpointState {
     /// Incremented by each ejection, and decremented by each sweep that finds the endpoint in
     /// service. The next ejection lasts `multiplier + 1` times the base ejection time.
     multiplier: u32,
+    /// It could not take over the traffic of an ejected endpoint.
+    is_unhealthy: bool,
 }
 
 impl Outliers {
@@ -99,8 +101,15 @@ impl Outliers {
         self.recount();
     }
 
-    /// Ejects an endpoint. Returns false if it is unknown or already ejected, or if
-    /// `max_ejection_percent` is reached.
+    /// Updates which endpoints are healthy. Until then, all are.
+    pub fn set_health(&mut self, is_healthy: impl Fn(SocketAddr) -> bool) {
+        for (address, state) in &mut self.endpoints {
+            state.is_unhealthy = !is_healthy(*address);
+        }
+    }
+
+    /// Ejects an endpoint. Returns false if it is unknown or already ejected, if
+    /// `max_ejection_percent` is reached, or if every other endpoint is unhealthy or ejected.
     pub fn try_eject(
         &mut self,
         policy: &OutlierDetection,
@@ -110,6 +119,9 @@ impl Outliers {
         rng: &mut (impl Rng + ?Sized),
     ) -> bool {
         let (count, active) = (self.endpoints.len(), self.active);
+        let has_substitute = self.endpoints.iter().any(|(other, state)| {
+            *other != address && !state.is_unhealthy && state.ejection.is_none()
+        });
         let Some(state) = self.endpoints.get_mut(&address) else {
             return false;
         };
@@ -117,7 +129,7 @@ impl Outliers {
             return false;
         }
         let percent = usize::from(policy.max_ejection_percent);
-        if active > 0 && (active + 1) * 100 > count * percent {
+        if !has_substitute || (active > 0 && (active + 1) * 100 > count * percent) {
             self.overflows += 1;
             return false;
         }
@@ -198,7 +210,7 @@ impl Outliers {
         self.enforced
     }
 
-    /// The number of ejections prevented by `max_ejection_percent`.
+    /// The number of ejections prevented by `max_ejection_percent`, or for want of another endpoint.
     pub fn overflows(&self) -> u64 {
         self.overflows
     }

@@ -57,7 +57,7 @@ pub use crate::policy::headers::{HeaderChange, HeaderChanges};
 pub use crate::policy::health_check::steps::ProbeStep;
 pub use crate::policy::health_check::{HealthCheck, HealthCheckKind};
 pub use crate::policy::http2::Http2Options;
-pub use crate::policy::limits::{Limits, TunnelLimits};
+pub use crate::policy::limits::{DefaultedLimits, Limits, TunnelLimits};
 pub use crate::policy::outlier::{FailurePercentage, OutlierDetection, SuccessRate};
 pub use crate::policy::proxy_protocol::{ProxyProtocol, ProxyProtocolPolicy, ProxyProtocolVersion};
 pub use crate::policy::redirect::{Redirect, RequestUrl};

@@ -49,8 +49,8 @@ mod stats;
 pub use certificates::ClusterError;
 pub use certificates::managed::{Challenge, ManagedCertificates};
 pub use cluster::{
-    AddressClaim, ClaimGuard, ClusterUpdates, InstanceSocket, LocalDialer, PortOwner, Reachability,
-    SocketSource, UsedServices,
+    AddressClaim, ClaimGuard, ClusterCapacity, ClusterUpdates, InstanceSocket, LocalDialer,
+    PortOwner, Reachability, SocketSource, UsedServices,
 };
 pub use downstream::service_port::health_query::is_instance_usable;
 pub use downstream::tcp::forwarded::{ForwardError, ForwardedConnection};

@@ -185,6 +185,7 @@ pub(crate) fn circuit_breakers(limits: &Limits) -> Value {
         requests,
         retries,
         retry_budget,
+        defaulted: _,
     } = limits;
     json!({"thresholds": [{
         "max_connections": connections,

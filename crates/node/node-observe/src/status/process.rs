@@ -92,7 +92,7 @@ pub(super) fn descriptors_percent() -> Option<u64> {
 }
 
 /// The machine's memory, or the lowest limit of the process's cgroups, in bytes.
-pub(super) fn memory_limit() -> Option<u64> {
+pub fn memory_limit() -> Option<u64> {
     lowest_memory_limit(|path| std::fs::read_to_string(path).ok())
 }
 

@@ -73,6 +73,7 @@ fn cluster(balance: Balance, weights: &[u32]) -> Cluster {
             pending: 1,
             retries: 1,
             retry_budget: 20,
+            ..Limits::default()
         },
         connect_timeout: Duration::from_secs(1),
         proxy_protocol: None,

@@ -54,15 +54,15 @@ fn request_counts(percents: &[u64]) -> Vec<(SocketAddr, RequestCounts)> {
 }
 
 #[test]
-fn one_ejection_is_always_allowed_and_more_up_to_the_percentage() {
+fn one_ejection_is_allowed_and_more_up_to_the_percentage_but_never_all() {
     for (count, percent, most) in [
-        (1, 10, 1),
+        (1, 10, 0),
         (3, 10, 1),
         (3, 0, 1),
         (20, 10, 2),
         (29, 10, 2),
         (4, 50, 2),
-        (4, 100, 4),
+        (4, 100, 3),
     ] {
         let (mut outliers, now) = (outliers(count), Instant::now());
         let policy = OutlierDetection {
@@ -79,6 +79,15 @@ fn one_ejection_is_always_allowed_and_more_up_to_the_percentage() {
         assert_eq!(outliers.overflows(), (count - most) as u64);
         assert_eq!(outliers.enforced()[CONSECUTIVE.index()], most as u64);
     }
+}
+
+#[test]
+fn the_last_healthy_endpoint_is_not_ejected() {
+    let (mut outliers, now) = (outliers(3), Instant::now());
+    outliers.set_health(|endpoint| endpoint == address(0));
+    assert!(!outliers.try_eject(&policy(), address(0), CONSECUTIVE, now, &mut rng()));
+    outliers.set_health(|endpoint| endpoint != address(2));
+    assert!(outliers.try_eject(&policy(), address(0), CONSECUTIVE, now, &mut rng()));
 }
 
 #[test]
@@ -116,7 +125,7 @@ fn returns_are_spread_by_the_jitter() {
         max_ejection_percent: 100,
         ..policy()
     };
-    let (mut outliers, now, mut rng) = (outliers(50), Instant::now(), rng());
+    let (mut outliers, now, mut rng) = (outliers(51), Instant::now(), rng());
     for index in 0..50 {
         assert!(outliers.try_eject(&policy, address(index), CONSECUTIVE, now, &mut rng));
     }

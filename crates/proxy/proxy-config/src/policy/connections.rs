@@ -29,9 +29,10 @@ pub struct ConnectionsSpec {
     /// Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_connection_duration: Option<Time>,
-    /// TCP keepalive. `{}` enables it with the system's settings.
+    /// TCP keepalive, which then alone decides when a quiet connection ends. `{}` uses the system's
+    /// settings.
     ///
-    /// Default: disabled.
+    /// Default: a silent connection ends after 30 s if another endpoint works, or else after 15 minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tcp_keepalive: Option<TcpKeepaliveSpec>,
     /// For `http: h2` and `auto`: HTTP/2 PING keepalive.
@@ -177,7 +178,7 @@ pub struct Connections {
     pub max_requests: Option<u32>,
     /// The age after which a connection gets no new requests; `None` means no limit.
     pub max_duration: Option<Duration>,
-    /// TCP keepalive; `None` disables it.
+    /// TCP keepalive; `None` leaves it to the proxy.
     pub tcp_keepalive: Option<TcpKeepalive>,
     /// HTTP/2 PING keepalive; `None` disables it.
     pub keepalive: Option<ConnectionKeepalive>,

@@ -17,7 +17,8 @@ const DEFAULT_RETRY_BUDGET: u8 = 20;
 /// The default limits of a Service. A node runs out of connections first.
 pub(crate) const SERVICE_LIMIT: u32 = 1 << 20;
 
-/// Circuit breaker limits of a cluster, per node.
+/// Circuit breaker limits of a cluster, per node. A node with little memory or few open files
+/// lowers the defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LimitsSpec {
@@ -92,6 +93,12 @@ impl LimitsSpec {
             requests: requests.unwrap_or(default),
             retries: retries.unwrap_or(DEFAULT_RETRIES),
             retry_budget: retry_budget.unwrap_or(DEFAULT_RETRY_BUDGET),
+            defaulted: DefaultedLimits {
+                connections: connections.is_none(),
+                pending: pending.is_none(),
+                requests: requests.is_none(),
+                tunnels: tunnels.is_none(),
+            },
         };
         let default = TunnelLimits::default();
         let tunnels = match tunnels {
@@ -121,7 +128,24 @@ pub struct Limits {
     /// Concurrent retries as a percentage of the active requests. The larger of this and `retries`
     /// applies.
     pub retry_budget: u8,
+    /// The limits that a node may lower to fit its resources.
+    #[serde(skip)]
+    pub defaulted: DefaultedLimits,
 }
+
+/// Which limits of a cluster its config leaves at their defaults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct DefaultedLimits {
+    /// [`Limits::connections`].
+    pub connections: bool,
+    /// [`Limits::pending`].
+    pub pending: bool,
+    /// [`Limits::requests`].
+    pub requests: bool,
+    /// [`TunnelLimits::max`].
+    pub tunnels: bool,
+}
+
 /// How upgraded connections and CONNECT tunnels count against a cluster's limits, per node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TunnelLimits {

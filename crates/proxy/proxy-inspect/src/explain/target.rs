@@ -2,8 +2,8 @@
 
 use proxy_config::Time;
 use proxy_config::compiled::{
-    Balance, Cluster, Endpoint, EndpointSource, Http2Options, HttpOptions, Labels, Limits,
-    ProxyProtocolVersion, Split, SubsetFallback, TunnelLimits, UpstreamHttp,
+    Balance, Cluster, DefaultedLimits, Endpoint, EndpointSource, Http2Options, HttpOptions, Labels,
+    Limits, ProxyProtocolVersion, Split, SubsetFallback, TunnelLimits, UpstreamHttp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -227,7 +227,11 @@ fn explain_cluster(
         http2: custom_options(*http2),
         connection_keepalive: connections.keepalive.map(keepalive_times),
         idle_timeout: Some(Time(*idle_timeout)),
-        limits: Some(*limits),
+        // The JSON form does not have `defaulted`.
+        limits: Some(Limits {
+            defaulted: DefaultedLimits::default(),
+            ..*limits
+        }),
         tunnels: Some(*tunnels),
         http_options: request.map(|_| *http_options),
         hash_balance_factor: *hash_balance_factor,

@@ -2,24 +2,57 @@
 //!
 //! An endpoint gets counters with its first attempt, so those without traffic cost nothing.
 
+pub(super) mod datagrams;
+mod hang;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use mesh_report::report::EndpointTraffic;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
+use self::datagrams::DatagramReplies;
+use self::hang::Hang;
 use crate::stats::counters::Counter;
 
 /// One worker's counters for one endpoint.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(super) struct AttemptCounters {
-    pub(super) requests: Counter,
-    pub(super) errors: Counter,
+    pub(super) responses: Counter,
+    /// The responses with a 5xx status.
+    pub(super) error_responses: Counter,
+    /// The attempts that ended without a response.
+    pub(super) failures: Counter,
 }
 
-/// An endpoint's counters, by worker index.
-pub(super) type EndpointAttempts = Arc<[AttemptCounters]>;
+/// What all workers have seen of one endpoint.
+#[derive(Debug)]
+pub(super) struct Attempts {
+    /// By worker index.
+    pub(super) workers: Box<[AttemptCounters]>,
+    pub(super) hang: Hang,
+    pub(super) datagrams: DatagramReplies,
+}
+
+/// A worker's handle to an endpoint's [`Attempts`].
+pub(super) type EndpointAttempts = Arc<Attempts>;
+
+impl Attempts {
+    fn sum(&self, counter: fn(&AttemptCounters) -> &Counter) -> u64 {
+        let counts = self.workers.iter().map(|worker| counter(worker).read());
+        counts.sum()
+    }
+
+    pub(super) fn responses(&self) -> u64 {
+        self.sum(|worker| &worker.responses)
+    }
+
+    pub(super) fn is_hung(&self) -> bool {
+        self.hang.is_confirmed(self.responses())
+    }
+}
 
 /// The counters of a cluster's endpoints, by label. A worker takes the lock once per endpoint.
 #[derive(Debug, Default)]
@@ -28,7 +61,13 @@ pub(crate) struct AttemptTable(Mutex<HashMap<Arc<str>, EndpointAttempts>>);
 impl AttemptTable {
     #[cold]
     pub(super) fn counters(&self, label: &str, workers: usize) -> EndpointAttempts {
-        let zeros = || (0..workers).map(|_| AttemptCounters::default()).collect();
+        let zeros = || {
+            Arc::new(Attempts {
+                workers: (0..workers).map(|_| AttemptCounters::default()).collect(),
+                hang: Hang::default(),
+                datagrams: DatagramReplies::new(workers, Instant::now()),
+            })
+        };
         self.0
             .lock()
             .entry(label.into())
@@ -38,14 +77,25 @@ impl AttemptTable {
 
     /// Appends the counts to `all`, and forgets the endpoints that no worker holds any more.
     pub(crate) fn read(&self, cluster: &Arc<str>, all: &mut Vec<EndpointTraffic>) {
-        self.0.lock().retain(|address, workers| {
+        self.0.lock().retain(|address, attempts| {
+            let failures = attempts.sum(|worker| &worker.failures);
+            let error_responses = attempts.sum(|worker| &worker.error_responses);
             all.push(EndpointTraffic {
                 cluster: cluster.clone(),
                 address: address.clone(),
-                requests: workers.iter().map(|it| it.requests.read()).sum(),
-                errors: workers.iter().map(|it| it.errors.read()).sum(),
+                requests: attempts.responses() + failures,
+                errors: error_responses + failures,
             });
-            Arc::strong_count(workers) > 1
+            Arc::strong_count(attempts) > 1
         });
+    }
+
+    /// The number of endpoints that hang, or have stopped replying to datagrams.
+    pub(crate) fn unresponsive(&self, now: Instant) -> usize {
+        let table = self.0.lock();
+        let is_unresponsive = |attempts: &&EndpointAttempts| {
+            attempts.is_hung() || attempts.datagrams.has_stopped(now)
+        };
+        table.values().filter(is_unresponsive).count()
     }
 }

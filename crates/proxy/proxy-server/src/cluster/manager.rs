@@ -33,7 +33,7 @@ use tokio::sync::{oneshot, watch as channel};
 use tokio::time::Instant;
 
 use crate::cluster::outlier::counters::ManagerWaker;
-use crate::cluster::outlier::detector::OutlierDetector;
+use crate::cluster::outlier::detector::{OutlierDetector, is_healthy};
 use crate::cluster::reachability::{Addresses, Reachability};
 use crate::cluster::shared::ClusterShared;
 use crate::executor::{Executor, spawn_polling};
@@ -379,7 +379,13 @@ impl ManagerThread {
             let Some(detector) = &mut managed.detector else {
                 continue;
             };
-            let changed = detector.detect(now, &mut self.rng);
+            let (cluster, unreachable) = (&managed.cluster, managed.unreachable.iter());
+            let unreachable =
+                BTreeSet::from_iter(unreachable.map(|at| cluster.endpoints[*at].address));
+            let is_usable = |address| {
+                !unreachable.contains(&address) && is_healthy(cluster, &self.health, address)
+            };
+            let changed = detector.detect(is_usable, now, &mut self.rng);
             self.sweeps.set(key, Some(detector.next_sweep()));
             detector.publish(&managed.cluster, &managed.shared.ejections);
             if changed {

@@ -476,9 +476,7 @@ mod tests {
         let limits = Limits {
             requests: 100,
             connections: u32::MAX,
-            pending: 0,
-            retries: 0,
-            retry_budget: 0,
+            ..Limits::default()
         };
         for host in 0..=IDLE_MAX {
             let stream = TcpStream::connect(address).await.unwrap();

@@ -72,7 +72,7 @@ impl<'a> Opening<'a> {
         self.keep(class, Some(flag), &details);
     }
 
-    /// Reports that the endpoint of a UDP session that had opened turned out to be unreachable.
+    /// Reports that the endpoint of a UDP session that had opened is unreachable or silent.
     pub(super) fn failed_later(&self, flag: ResponseFlag) {
         self.counters().count_late_error();
         self.keep(OutcomeClass::Error, Some(flag), &details(flag));
@@ -146,6 +146,7 @@ fn details(flag: ResponseFlag) -> &'static str {
         ResponseFlag::NoCluster => "the cluster does not exist",
         ResponseFlag::NoHealthyUpstream => "the cluster has no usable endpoint",
         ResponseFlag::UpstreamConnectFailure => "failed to connect to the upstream",
+        ResponseFlag::UpstreamTimeout => "the upstream did not reply",
         ResponseFlag::UpstreamOverflow => "a connection limit of the cluster was reached",
         ResponseFlag::Overload => ReplyReason::Overload.details(),
         ResponseFlag::LoopDetected => ReplyReason::Loop.details(),

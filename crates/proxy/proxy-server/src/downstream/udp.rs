@@ -3,6 +3,7 @@
 //! Each worker has its own socket and sessions; the kernel delivers a client's datagrams to the
 //! same worker every time. Sends never wait: a datagram that cannot be sent immediately is dropped.
 
+mod replies;
 pub(crate) mod session;
 
 use std::cell::{Cell, RefCell};
@@ -165,7 +166,7 @@ impl UdpListener {
         let drain = || self.worker.routing().config.defaults.drain_timeout;
         if let Some(session) = existing
             && session.is_usable(drain)
-            && session.send(datagram)
+            && session.send(self, datagram)
         {
             return;
         }
@@ -178,7 +179,7 @@ impl UdpListener {
         };
         match opened {
             Ok(session) => {
-                session.send(datagram);
+                session.send(self, datagram);
                 let before = self.sessions.borrow_mut().insert(flow, session.clone());
                 if let Some(before) = before {
                     before.end();

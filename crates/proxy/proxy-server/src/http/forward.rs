@@ -112,6 +112,9 @@ async fn dispatch_and_deliver<W: ResponseWriter, B: RequestBody>(
         })
         .await
     };
+    if matches!(outcome, Outcome::Disconnected) {
+        blame::hang::record_abandoned(request, record);
+    }
     if let Some((buffer, mut delivery)) = buffer.zip(delivery) {
         upload.release_unneeded_buffer();
         buffer.finish(delivery.as_mut(), client.timer, record).await;

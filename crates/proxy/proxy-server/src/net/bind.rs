@@ -303,6 +303,14 @@ pub(crate) fn leave_descriptors(new: &impl AsFd, reserved: u64) -> io::Result<()
     }
 }
 
+/// Whether this node lacks descriptors or memory, which says nothing about any peer.
+pub(crate) fn is_exhausted(error: &io::Error) -> bool {
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM)
+    )
+}
+
 fn open(BindAddress { transport, address }: BindAddress) -> io::Result<Socket> {
     let (kind, protocol) = match transport {
         Transport::Tcp => (Type::STREAM, Protocol::TCP),

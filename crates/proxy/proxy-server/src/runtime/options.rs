@@ -10,6 +10,7 @@ use proxy_secrets::{PlaintextKeys, PrivateKeys};
 use proxy_wasm::{ModuleSource, NoModules};
 use tls::service::ServiceCertificates;
 
+use crate::cluster::ClusterCapacity;
 use crate::executor::Executor;
 use crate::net::reserved::ReservedPorts;
 use crate::outbound::options::ServiceOptions;
@@ -25,6 +26,8 @@ pub struct ProxyOptions {
     pub executor: Executor,
     /// The limit of concurrent downstream connections, at most 50,000. Further ones are rejected.
     pub connections: usize,
+    /// The share of the node's resources that one cluster may take by default.
+    pub cluster_capacity: ClusterCapacity,
     /// The output of the access logs that have no file.
     pub access_log: Box<dyn io::Write + Send>,
     /// The node's data directory, in which no access log may be written and no file is served.
@@ -53,6 +56,7 @@ impl Default for ProxyOptions {
             workers: 0,
             executor: Executor::Threads,
             connections: CONNECTIONS_MAX,
+            cluster_capacity: ClusterCapacity::default(),
             access_log: Box::new(io::stdout()),
             data_dir: None,
             files_roots: Vec::new(),

@@ -27,7 +27,8 @@ use tokio::time::Instant;
 use crate::certificates::managed::ManagedCertificates;
 use crate::certificates::{Certificates, ClusterError, ListenerAcceptors};
 use crate::cluster::{
-    ClusterManager, ClusterShared, ClusterUpdates, LocalDialer, UpdateLog, UsedServices,
+    ClusterCapacity, ClusterManager, ClusterShared, ClusterUpdates, LocalDialer, UpdateLog,
+    UsedServices,
 };
 use crate::context::{ActiveListener, NodeHandles, Snapshot};
 use crate::files::node::NodeFiles;
@@ -55,6 +56,7 @@ pub struct ProxyServer {
     workers: Vec<mpsc::Sender<Command>>,
     liveness: WorkerLiveness,
     cluster_manager: ClusterManager,
+    cluster_capacity: ClusterCapacity,
     local_dialer: LocalDialer,
     used_services: UsedServices,
     certificates: Arc<Certificates>,
@@ -134,6 +136,7 @@ impl ProxyServer {
         let filters = Arc::new(NodeFilters::new(node, Host::new(options.modules)));
         Ok(Self {
             workers,
+            cluster_capacity: options.cluster_capacity,
             liveness,
             cluster_manager: ClusterManager::start(updates_sender, executor)?
                 .following(local_dialer.reachability()),
@@ -401,6 +404,7 @@ impl ProxyServer {
                 (None, Some(new)) => {
                     let dialer = self.local_dialer.for_cluster(&new.key);
                     let shared = ClusterShared::new(workers).with_dialer(dialer);
+                    let shared = shared.with_capacity(self.cluster_capacity);
                     let shared = Arc::new(shared.with_used_services(self.used_services.clone()));
                     if self.is_resuming.load(Ordering::Relaxed) {
                         shared.absence.note_loss(Instant::now());

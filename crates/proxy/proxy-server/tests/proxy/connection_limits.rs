@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use proxy_server::ProxyOptions;
+use proxy_server::{ClusterCapacity, ProxyOptions};
 use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
@@ -255,5 +255,29 @@ async fn an_idle_http2_connection_is_evicted_too() {
         let client = http2::Client::connect(proxy.address("edge")).await;
         assert_eq!(client.get("/").await.status, 200);
         clients.push(client);
+    }
+}
+
+#[tokio::test(flavor = "local", start_paused = true)]
+async fn a_cluster_takes_only_its_share_of_the_node_unless_its_limit_is_explicit() {
+    let stalled = Backend::http(|_| Vec::new()).await;
+    for (limits, connections) in [("", 6.0), ("limits: { connections: 65536 }", 8.0)] {
+        let options = ProxyOptions {
+            cluster_capacity: ClusterCapacity::new(8, None),
+            ..ProxyOptions::default()
+        };
+        let proxy = TestProxy::start_with(options, &config("", limits, &[stalled.address])).await;
+        let mut clients = Vec::new();
+        for _ in 0..8 {
+            let mut client = proxy.connect().await;
+            client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+            clients.push(client);
+        }
+        proxy
+            .wait_for_metric("cluster_upstream_cx_overflow_total", "", 8.0 - connections)
+            .await;
+        proxy
+            .wait_for_metric("cluster_upstream_cx_active", "", connections)
+            .await;
     }
 }

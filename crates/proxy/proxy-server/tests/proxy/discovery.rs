@@ -235,7 +235,8 @@ async fn an_ejection_survives_the_discovery_of_another_endpoint() {
     let good = Backend::with_body("good").await;
     let outlier = "service: shop\npanic_threshold: 0\noutlier: { base_ejection_time: 300s }";
     let proxy = TestProxy::start(&EDGE.replace("service: shop", outlier)).await;
-    discover(&proxy, &[bad.address]).await;
+    let first = Backend::with_body("first").await;
+    discover(&proxy, &[bad.address, first.address]).await;
     let active = "cluster_outlier_detection_ejections_active";
     let deadline = Instant::now() + TIMEOUT;
     while proxy.metric(active, "") != 1.0 {

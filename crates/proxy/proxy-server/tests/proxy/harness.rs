@@ -163,6 +163,12 @@ impl TestProxy {
 }
 
 impl TestProxy {
+    /// How often outlier detection has chosen an endpoint, whether or not it could be ejected.
+    pub(crate) fn outliers_detected(&self) -> f64 {
+        self.metric("cluster_outlier_detection_ejections_enforced_total", "")
+            + self.metric("cluster_outlier_detection_ejections_overflow_total", "")
+    }
+
     /// Waits until a metric has this value. A request is counted after its client has the response.
     pub(crate) async fn wait_for_metric(&self, name: &str, labels: &str, value: f64) {
         let started = Instant::now();

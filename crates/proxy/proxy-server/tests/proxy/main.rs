@@ -19,6 +19,7 @@ mod examples;
 mod files;
 mod framing;
 mod grpc;
+mod hangs;
 mod harness;
 mod headers;
 mod hedging;

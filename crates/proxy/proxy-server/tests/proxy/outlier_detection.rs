@@ -34,6 +34,13 @@ fn yaml(outlier: &str, endpoints: &[std::net::SocketAddr]) -> String {
     config(route, &cluster, endpoints)
 }
 
+/// Like [`yaml`], with a dead standby that gets traffic only once `endpoint` is ejected.
+fn with_standby(outlier: &str, endpoint: std::net::SocketAddr) -> String {
+    let standby = fresh_address();
+    let entry = format!("{{ address: '{standby}', priority: 1 }}");
+    yaml(outlier, &[endpoint, standby]).replace(&format!("\"{standby}\""), &entry)
+}
+
 /// Sends requests until the metric has this value.
 async fn request_until(proxy: &TestProxy, name: &str, labels: &str, value: f64) {
     let deadline = Instant::now() + TIMEOUT;
@@ -48,7 +55,7 @@ async fn consecutive_failures_count_across_workers_and_a_success_resets_them() {
     // Four failures, one success, five failures. Each uses a new connection, so both workers see
     // some.
     let backend = scripted(|n| if n == 4 { 200 } else { 500 }).await;
-    let proxy = TestProxy::start(&yaml("", &[backend.address])).await;
+    let proxy = TestProxy::start(&with_standby("", backend.address)).await;
     for _ in 0..10 {
         assert_ne!(proxy.get("/").await.status, 503, "ejected too early");
     }
@@ -62,7 +69,7 @@ async fn consecutive_failures_count_across_workers_and_a_success_resets_them() {
         .unwrap();
     assert_eq!(reason, "consecutive_5xx");
     assert!(left <= Duration::from_secs(30), "{left:?}");
-    // No endpoint is left, which the workers pick up shortly.
+    // Only the dead standby is left, which the workers pick up shortly.
     let deadline = Instant::now() + TIMEOUT;
     while proxy.get("/").await.status != 503 {
         assert!(
@@ -121,6 +128,15 @@ async fn an_ejected_endpoint_gets_no_traffic_until_it_returns() {
     }
 }
 
+#[tokio::test(flavor = "local", start_paused = true)]
+async fn the_only_endpoint_is_not_ejected() {
+    let backend = scripted(|n| if n < 5 { 500 } else { 200 }).await;
+    let proxy = TestProxy::start(&yaml("", &[backend.address])).await;
+    request_until(&proxy, OVERFLOW, "", 1.0).await;
+    assert_eq!(proxy.get("/").await.status, 200);
+    assert_eq!(proxy.metric(ENFORCED, ""), 0.0);
+}
+
 #[tokio::test]
 async fn ejections_beyond_the_maximum_are_counted_as_overflow() {
     let (one, two) = (scripted(|_| 500).await, scripted(|_| 500).await);
@@ -141,23 +157,21 @@ async fn ejections_beyond_the_maximum_are_counted_as_overflow() {
 async fn local_origin_failures_can_be_counted_separately() {
     // Nothing listens on this address.
     let dead = fresh_address();
-    let proxy = TestProxy::start(&yaml("", &[dead])).await;
-    for _ in 0..5 {
-        proxy.get("/").await;
-    }
-    proxy
-        .wait_for_metric(ENFORCED, "consecutive_5xx", 1.0)
-        .await;
-
     let split = "split_external_local_origin_errors: true, consecutive_local_origin_failure: 3";
-    let proxy = TestProxy::start(&yaml(split, &[dead])).await;
-    for _ in 0..3 {
-        proxy.get("/").await;
+    for (outlier, failures, kind) in [
+        ("", 5, "consecutive_5xx"),
+        (split, 3, "consecutive_local_origin_failure"),
+    ] {
+        let proxy = TestProxy::start(&yaml(outlier, &[dead])).await;
+        for _ in 0..failures {
+            proxy.get("/").await;
+        }
+        proxy.wait_for_metric(OVERFLOW, "", 1.0).await;
+
+        let proxy = TestProxy::start(&with_standby(outlier, dead)).await;
+        request_until(&proxy, ENFORCED, kind, 1.0).await;
+        assert_eq!(proxy.metric(ENFORCED, ""), 1.0);
     }
-    proxy
-        .wait_for_metric(ENFORCED, "consecutive_local_origin_failure", 1.0)
-        .await;
-    assert_eq!(proxy.metric(ENFORCED, "consecutive_5xx"), 0.0);
 }
 
 #[tokio::test(flavor = "local", start_paused = true)]
@@ -170,7 +184,7 @@ async fn ejects_for_broken_connections_and_for_failure_percentage() {
             "consecutive_gateway_failure",
         ),
     ] {
-        let proxy = TestProxy::start(&yaml(outlier, &[broken.address])).await;
+        let proxy = TestProxy::start(&with_standby(outlier, broken.address)).await;
         for _ in 0..3 {
             proxy.get("/").await;
         }
@@ -182,7 +196,7 @@ async fn ejects_for_broken_connections_and_for_failure_percentage() {
     let outlier = "consecutive_5xx: 3, failure_percentage_threshold: 50, \
                    failure_percentage_minimum_hosts: 1, failure_percentage_request_volume: 3, \
                    interval: 500ms";
-    let proxy = TestProxy::start(&yaml(outlier, &[flaky.address])).await;
+    let proxy = TestProxy::start(&with_standby(outlier, flaky.address)).await;
     request_until(&proxy, ENFORCED, "failure_percentage", 1.0).await;
     assert_eq!(proxy.metric(ENFORCED, "consecutive_5xx"), 0.0);
 }
@@ -206,6 +220,7 @@ async fn a_slow_client_or_a_short_deadline_does_not_count_against_the_endpoint()
         assert_eq!(client.response().await.status, 408);
         assert_eq!(proxy.get("/").await.status, 200);
     }
+    assert_eq!(proxy.outliers_detected(), 0.0);
 
     let silent = http2::upstream(server::Builder::new(), |call: Call, _| async move {
         std::future::pending::<()>().await;
@@ -214,7 +229,7 @@ async fn a_slow_client_or_a_short_deadline_does_not_count_against_the_endpoint()
     .await;
     let cluster = format!("http: h2\n{cluster}");
     // In the first case the route's timeout expires, in the second the client's.
-    for (route, ejected) in [("timeout: 20ms", 1.0), ("timeout: 1h", 0.0)] {
+    for (route, is_blamed) in [("timeout: 20ms", true), ("timeout: 1h", false)] {
         let proxy = TestProxy::start(&config(route, &cluster, &[silent.address])).await;
         let client = http2::Client::connect(proxy.address("edge")).await;
         let call = async || {
@@ -227,9 +242,7 @@ async fn a_slow_client_or_a_short_deadline_does_not_count_against_the_endpoint()
         for _ in 0..10 {
             call().await;
         }
-        proxy
-            .wait_for_metric(ENFORCED, "consecutive_5xx", ejected)
-            .await;
+        eventually(route, || (proxy.outliers_detected() > 0.0) == is_blamed).await;
     }
 }
 
@@ -256,7 +269,7 @@ async fn a_body_that_ends_just_before_the_deadline_does_not_count_against_the_en
         // The outcome is recorded before the client gets its response, and an ejection follows
         // shortly.
         sleep(Duration::from_millis(100)).await;
-        assert_eq!(proxy.metric(ENFORCED, ""), 0.0, "{route}");
+        assert_eq!(proxy.outliers_detected(), 0.0, "{route}");
     };
     tokio::join!(
         upload_slowly("timeout: 1h", ("grpc-timeout", "1500m")),
@@ -276,7 +289,7 @@ async fn an_unreachable_endpoint_is_blamed_even_if_the_route_times_out_first() {
         let mut client = proxy.connect().await;
         client.send(&request).await;
         assert_eq!(client.response().await.status, 504);
-        proxy.wait_for_metric(ENFORCED, "", 1.0).await;
+        proxy.wait_for_metric(OVERFLOW, "", 1.0).await;
         proxy
             .wait_for_metric("cluster_upstream_rq_timeout_total", "", 1.0)
             .await;
@@ -307,7 +320,7 @@ async fn an_endpoint_is_not_blamed_for_the_time_that_another_took() {
     .await;
     // An ejection follows shortly after its outcome is recorded.
     sleep(Duration::from_millis(100)).await;
-    assert!(!is_ejected(gone.address));
+    assert_eq!(proxy.outliers_detected(), 1.0);
 }
 
 /// Sends a request with half of its body, and returns the response status.
@@ -331,7 +344,7 @@ async fn a_withheld_body_does_not_count_against_the_endpoint() {
         }
     })
     .await;
-    let proxy = TestProxy::start(&yaml("consecutive_5xx: 1", &[impatient.address])).await;
+    let proxy = TestProxy::start(&with_standby("consecutive_5xx: 1", impatient.address)).await;
     let (one, two, three) = tokio::join!(
         stall_request(&proxy),
         stall_request(&proxy),
@@ -348,7 +361,7 @@ async fn a_withheld_body_does_not_count_against_the_endpoint() {
         read_head(&mut stream, &mut Vec::new()).await;
     })
     .await;
-    let proxy = TestProxy::start(&yaml("consecutive_5xx: 3", &[broken.address])).await;
+    let proxy = TestProxy::start(&with_standby("consecutive_5xx: 3", broken.address)).await;
     let deadline = Instant::now() + TIMEOUT;
     while proxy.metric(ENFORCED, "") < 1.0 {
         assert!(Instant::now() < deadline, "the endpoint was never ejected");
@@ -369,7 +382,7 @@ async fn grpc_failures_eject_despite_http_status_200() {
     )
     .await;
     let outlier = "consecutive_5xx: 0, consecutive_gateway_failure: 3";
-    let yaml = format!("{}\nhttp: h2\n", yaml(outlier, &[failing.address]));
+    let yaml = format!("{}\nhttp: h2\n", with_standby(outlier, failing.address));
     let proxy = TestProxy::start(&yaml).await;
     let client = http2::Client::connect(proxy.address("edge")).await;
     for _ in 0..3 {
@@ -383,10 +396,11 @@ async fn grpc_failures_eject_despite_http_status_200() {
 
 #[tokio::test]
 async fn ejects_a_tcp_endpoint_that_refuses_connections() {
-    let dead = fresh_address();
+    let (dead, standby) = (fresh_address(), fresh_address());
     let proxy = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: web\n\
-         ---\nkind: Cluster\nname: web\nendpoints: [\"{dead}\"]\noutlier: {{}}\n"
+         ---\nkind: Cluster\nname: web\noutlier: {{}}\n\
+         endpoints: [\"{dead}\", {{ address: '{standby}', priority: 1 }}]\n"
     ))
     .await;
     for _ in 0..5 {

@@ -219,8 +219,8 @@ async fn a_lost_request_is_resent_only_once_on_a_new_connection() {
         assert_eq!(proxy.get("/deadly").await.status, 502);
         assert_eq!(count.swap(0, Ordering::Relaxed), 2, "{http}");
         // The second attempt used a new connection, so its failure counts against the endpoint.
-        let ejected = "cluster_outlier_detection_ejections_enforced_total";
-        proxy.wait_for_metric(ejected, "", 1.0).await;
+        let detected = "cluster_outlier_detection_ejections_overflow_total";
+        proxy.wait_for_metric(detected, "", 1.0).await;
     }
 }
 

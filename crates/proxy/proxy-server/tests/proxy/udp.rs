@@ -10,7 +10,7 @@ use proxy_server::{BindError, ProxyOptions};
 use testkit::eventually;
 use tokio::net::UdpSocket;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::harness::{Backend, TIMEOUT, TestProxy, fresh_address, ok, settle};
 
@@ -348,7 +348,7 @@ async fn a_draining_listener_serves_only_existing_sessions() {
     let closed = async {
         // Once the port is closed, the send fails with an ICMP error.
         while first.send(b"x").await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            sleep(Duration::from_millis(5)).await;
         }
     };
     timeout(TIMEOUT, closed).await.expect("the port to close");
@@ -440,4 +440,86 @@ async fn a_wildcard_listener_responds_from_the_destination_address() {
     assert_eq!(server.clients(), 3);
     let client = self::client((std::net::Ipv6Addr::LOCALHOST, port).into()).await;
     assert_eq!(exchange(&client, "6").await, "a:6");
+}
+
+/// Sends a datagram, and returns the reply that has arrived a second later.
+async fn query(client: &UdpSocket) -> Option<String> {
+    client.send(b"").await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    let mut buffer = [0; 8];
+    let count = client.try_recv(&mut buffer).ok()?;
+    Some(String::from_utf8(buffer[..count].to_vec()).unwrap())
+}
+
+fn endpoint_errors(proxy: &TestProxy) -> u64 {
+    let endpoints = proxy.server.metrics().counters().endpoints;
+    endpoints.iter().map(|endpoint| endpoint.errors).sum()
+}
+
+#[tokio::test(flavor = "local", start_paused = true)]
+async fn a_silent_endpoint_fails_where_others_reply() {
+    let server = Server::named("a").await;
+    let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let endpoints = [server.address, silent.local_addr().unwrap()];
+    for (listener, outlier) in [
+        ("", ""),
+        ("", "outlier: {}"),
+        ("idle_timeout: 1s", "outlier: {}"),
+    ] {
+        let cluster = format!("balance: round_robin\n{outlier}");
+        let proxy = TestProxy::start(&config(listener, &cluster, &endpoints)).await;
+        let mut clients = Vec::new();
+        for _ in 0..30 {
+            clients.push(client(proxy.address("edge")).await);
+            query(clients.last().unwrap()).await;
+        }
+        let ejection = proxy.server.ejection("default/dns", endpoints[1]);
+        assert_eq!(ejection.is_some(), !outlier.is_empty(), "{listener}");
+        assert!(endpoint_errors(&proxy) >= 5);
+        let metrics = proxy.server.metrics();
+        assert!(metrics.counters().total.errors >= 5);
+        assert_eq!(
+            metrics.symptoms(Vec::new()).clusters["default/dns"].healthy,
+            1
+        );
+    }
+}
+
+#[tokio::test(flavor = "local", start_paused = true)]
+async fn a_client_with_a_fixed_port_leaves_an_endpoint_that_falls_silent() {
+    let standby = Server::named("standby").await;
+    let first = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let yaml = config(
+        "",
+        "outlier: {}",
+        &[first.local_addr().unwrap(), standby.address],
+    );
+    let entry = format!("{{ address: '{}', priority: 1 }}", standby.address);
+    let proxy = TestProxy::start(&yaml.replace(&format!("\"{}\"", standby.address), &entry)).await;
+    let fixed = client(proxy.address("edge")).await;
+    for _ in 0..5 {
+        fixed.send(b"").await.unwrap();
+        let (_, session) = first.recv_from(&mut [0; 8]).await.unwrap();
+        first.send_to(b"first", session).await.unwrap();
+        assert_eq!(receive(&fixed).await, b"first");
+    }
+    let moved = async { while query(&fixed).await.as_deref() != Some("standby") {} };
+    timeout(6 * TIMEOUT, moved)
+        .await
+        .expect("a reply from the standby");
+}
+
+#[tokio::test(flavor = "local", start_paused = true)]
+async fn a_one_way_protocol_never_fails() {
+    let one = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let other = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let endpoints = [one.local_addr().unwrap(), other.local_addr().unwrap()];
+    let proxy = TestProxy::start(&config("", "outlier: { consecutive_5xx: 1 }", &endpoints)).await;
+    let fixed = client(proxy.address("edge")).await;
+    for _ in 0..20 {
+        query(&fixed).await;
+        query(&client(proxy.address("edge")).await).await;
+    }
+    assert_eq!(proxy.outliers_detected(), 0.0);
+    assert_eq!(endpoint_errors(&proxy), 0);
 }

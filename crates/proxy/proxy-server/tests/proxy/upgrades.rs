@@ -480,6 +480,7 @@ async fn an_upstream_that_upgrades_before_the_body_arrives_is_not_blamed() {
         );
         assert_eq!(proxy.get("/").await.text(), "x");
     }
+    assert_eq!(proxy.outliers_detected(), 0.0);
     // Another endpoint would not wait either, so there is no retry.
     assert_eq!(proxy.metric("cluster_upstream_rq_retry_total", ""), 0.0);
 }

@@ -653,8 +653,7 @@ async fn an_invented_host_does_not_count_against_the_endpoint() {
                 assert_eq!(client.response().await.status, status, "{http}, {host}");
             }
         }
-        let ejected = "cluster_outlier_detection_ejections_enforced_total";
-        assert_eq!(proxy.metric(ejected, ""), 0.0);
+        assert_eq!(proxy.outliers_detected(), 0.0);
     }
 }
 
@@ -706,8 +705,7 @@ async fn a_stalled_handshake_for_an_invented_host_does_not_count_against_the_end
         assert_eq!(client.response().await.status, 503);
     }
     unknown_sni.recv().await.unwrap();
-    let ejected = "cluster_outlier_detection_ejections_enforced_total";
-    assert_eq!(proxy.metric(ejected, ""), 0.0);
+    assert_eq!(proxy.outliers_detected(), 0.0);
 }
 
 #[tokio::test(flavor = "local", start_paused = true)]
@@ -722,8 +720,7 @@ async fn an_unreachable_endpoint_is_blamed_whatever_the_server_name() {
     let response = proxy.get("/").await;
     assert_eq!(response.status, 503);
     assert!(response.header("proxy-status")[0].contains("error=connection_timeout"));
-    let ejected = "cluster_outlier_detection_ejections_enforced_total";
-    proxy.wait_for_metric(ejected, "", 1.0).await;
+    eventually("an outlier", || proxy.outliers_detected() == 1.0).await;
 }
 
 /// An endpoint with a connection for another name is healthy.
@@ -764,8 +761,7 @@ async fn endpoints_with_different_names_are_not_ejected() {
             status_for(name).await;
         }
     }
-    let ejected = "cluster_outlier_detection_ejections_enforced_total";
-    assert_eq!(proxy.metric(ejected, ""), 0.0);
+    assert_eq!(proxy.outliers_detected(), 0.0);
 }
 
 /// A name that another endpoint serves was not invented.

@@ -10,7 +10,7 @@ use crate::kind::cluster::endpoint::{DiscoveryTarget, EndpointLookup};
 use crate::kind::cluster::instance::{ServiceProtocol, ServiceTarget};
 use crate::kind::cluster::{Cluster, ClusterSpec};
 use crate::kind::context::CompileContext;
-use crate::policy::limits::{LimitsSpec, SERVICE_LIMIT};
+use crate::policy::limits::{DefaultedLimits, LimitsSpec, SERVICE_LIMIT};
 use crate::policy::subset::{SubsetFallback, Subsets};
 use crate::policy::upstream_http::UpstreamHttp;
 use crate::value::service_host::hosts_of;
@@ -159,6 +159,14 @@ impl ServiceSpec {
             max_response_head_size: Some(RESPONSE_HEAD_MAX),
             ..ClusterSpec::default()
         };
-        spec.compile(context)
+        let mut cluster = spec.compile(context)?;
+        let is_unlimited = self.limits.requests.is_none() && self.limits.connections.is_none();
+        cluster.limits.defaulted = DefaultedLimits {
+            connections: is_unlimited,
+            pending: is_unlimited,
+            requests: is_unlimited,
+            tunnels: self.limits.tunnels.is_none(),
+        };
+        Some(cluster)
     }
 }

@@ -234,10 +234,27 @@ async fn consecutive_failures_eject_until_health_checks_see_a_recovery() {
     // Health checks see the endpoint fail and then recover.
     manager.set_health(verdict(&config, Health::Unhealthy));
     let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
-    applying.await.expect("no build is needed");
+    applying.await.expect("the verdict is applied");
     manager.set_health(verdict(&config, Health::Healthy));
-    timeout(TIMEOUT, receiver.changed()).await.unwrap().unwrap();
-    assert_eq!(eligible(&upstream), [0, 1]);
+    testkit::eventually("the release", || eligible(&upstream) == [0, 1]).await;
+    assert_eq!(shared.ejections.read().active, []);
+}
+
+#[tokio::test]
+async fn an_unhealthy_endpoint_is_no_substitute_for_an_outlier() {
+    let (sender, _receiver) = channel::channel(UpdateLog::default());
+    let manager = ClusterManager::start(sender, Executor::Threads).unwrap();
+    let config = config(&HASHED.replace("maglev", "maglev, outlier: {}"));
+    let clusters = shared(&config);
+    manager.set_health(verdict(&config, Health::Unhealthy));
+    manager.apply(&config, &clusters).await;
+    let shared = clusters["default/web"].clone();
+    let upstream = Upstream::new(shared.clone(), 0, None).unwrap();
+    (0..5).for_each(|_| upstream.record_response(1, 500, Instant::now()));
+    testkit::eventually("a skipped ejection", || {
+        shared.ejections.read().overflows == 1
+    })
+    .await;
     assert_eq!(shared.ejections.read().active, []);
 }
 

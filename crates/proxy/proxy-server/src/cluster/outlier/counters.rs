@@ -121,17 +121,28 @@ impl OutlierCounters {
             }
             return;
         }
-        let threshold = match kind {
-            OutlierKind::Consecutive5xx => policy.consecutive_5xx,
-            OutlierKind::ConsecutiveGatewayFailure => policy.consecutive_gateway_failure,
-            _ => policy.consecutive_local_origin_failure,
-        };
+        let threshold = threshold(kind, policy);
         let count = streak.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         if threshold > 0 && count >= threshold {
             streak.store(0, Ordering::Relaxed);
-            self.tripped.fetch_or(1 << kind.index(), Ordering::AcqRel);
-            self.waker.wake();
+            self.trip(kind);
         }
+    }
+
+    /// Records that the endpoint hangs, which stands for any number of consecutive timeouts.
+    pub(crate) fn record_hang(&self, policy: &OutlierDetection) {
+        let counts_timeouts = |kind: &OutlierKind| {
+            let is_local = *kind == OutlierKind::ConsecutiveLocalOriginFailure;
+            is_local == policy.split_local_origin && threshold(*kind, policy) > 0
+        };
+        if let Some(kind) = CONSECUTIVE_KINDS.into_iter().find(counts_timeouts) {
+            self.trip(kind);
+        }
+    }
+
+    fn trip(&self, kind: OutlierKind) {
+        self.tripped.fetch_or(1 << kind.index(), Ordering::AcqRel);
+        self.waker.wake();
     }
 
     /// The detection types that have reached their threshold since the last call.
@@ -158,5 +169,14 @@ impl OutlierCounters {
             requests: add(|totals| &totals.requests),
             successes: add(|totals| &totals.successes),
         }
+    }
+}
+
+/// The consecutive failures at which `kind` ejects an endpoint, or 0 if it is disabled.
+fn threshold(kind: OutlierKind, policy: &OutlierDetection) -> u32 {
+    match kind {
+        OutlierKind::Consecutive5xx => policy.consecutive_5xx,
+        OutlierKind::ConsecutiveGatewayFailure => policy.consecutive_gateway_failure,
+        _ => policy.consecutive_local_origin_failure,
     }
 }

@@ -7,7 +7,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use proxy_balance::{Ejection, Outliers, RequestCounts};
+use mesh_health::{Health, HealthView};
+use proxy_balance::{Availability, Ejection, Outliers, RequestCounts};
 use proxy_config::compiled::{Cluster, OutlierDetection};
 use rand::Rng;
 
@@ -94,16 +95,27 @@ impl OutlierDetector {
 
     /// Ejects the endpoints that reached a consecutive-failure threshold, and sweeps if a sweep is
     /// due. Returns whether the set of ejected endpoints changed.
-    pub(crate) fn detect(&mut self, now: Instant, rng: &mut impl Rng) -> bool {
-        let mut changed = false;
-        for endpoint in &self.endpoints {
-            for kind in endpoint.counters.take_tripped() {
-                changed |= self
-                    .outliers
-                    .try_eject(&self.policy, endpoint.address, kind, now, rng);
-            }
+    pub(crate) fn detect(
+        &mut self,
+        is_healthy: impl Fn(SocketAddr) -> bool,
+        now: Instant,
+        rng: &mut impl Rng,
+    ) -> bool {
+        let tripped = Vec::from_iter(self.endpoints.iter().flat_map(|endpoint| {
+            let kinds = endpoint.counters.take_tripped();
+            kinds.map(|kind| (endpoint.address, kind))
+        }));
+        let is_sweep_due = now >= self.next_sweep;
+        if is_sweep_due || !tripped.is_empty() {
+            self.outliers.set_health(is_healthy);
         }
-        if now >= self.next_sweep {
+        let mut changed = false;
+        for (address, kind) in tripped {
+            changed |= self
+                .outliers
+                .try_eject(&self.policy, address, kind, now, rng);
+        }
+        if is_sweep_due {
             self.next_sweep = now + self.policy.interval;
             changed |= self.sweep(now, rng);
         }
@@ -184,5 +196,16 @@ impl OutlierDetector {
                 );
             }
         }
+    }
+}
+
+/// Whether health checks let the endpoint at `address` take the traffic of an ejected one.
+pub(crate) fn is_healthy(cluster: &Cluster, view: &HealthView, address: SocketAddr) -> bool {
+    let health = view.health(&cluster.key, address);
+    match &cluster.probe {
+        Some(probe) if probe.hold_new_endpoints => health == Health::Healthy,
+        // Nothing updates the verdicts of a health check that has been removed.
+        None if cluster.service.is_none() => true,
+        _ => Availability::admits(cluster, health),
     }
 }

@@ -13,7 +13,8 @@ pub(crate) struct Ejections {
     pub(crate) active: Vec<(SocketAddr, Ejection)>,
     /// The total ejections, by [`OutlierKind::index`].
     pub(crate) enforced: [u64; OutlierKind::ALL.len()],
-    /// The ejections skipped because `max_ejection_percent` was reached.
+    /// The ejections skipped because `max_ejection_percent` was reached, or no other endpoint was
+    /// usable.
     pub(crate) overflows: u64,
 }
 

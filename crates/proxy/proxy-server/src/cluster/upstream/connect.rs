@@ -26,7 +26,7 @@ use crate::cluster::pool::{
 };
 use crate::cluster::reachability::proves_reach;
 use crate::cluster::shared::Permit;
-use crate::net::bind::leave_descriptors;
+use crate::net::bind::{is_exhausted, leave_descriptors};
 use crate::net::io::{Alpn, HandshakeError, Stream};
 use crate::net::proxy_protocol::encode_header;
 use crate::net::timer::{Elapsed, Timer, earlier};
@@ -252,6 +252,10 @@ async fn open(
     let (stream, link) = match result.await {
         Ok(Ok(established)) => established,
         Ok(Err(error @ ConnectError::NoCertificate)) => return Err(error),
+        Ok(Err(ConnectError::Failed(error))) if is_exhausted(&error) => {
+            counters.connection_overflows.increment();
+            return Err(ConnectError::Overflow);
+        }
         Ok(Err(error)) => {
             counters.connect_failures.increment();
             let is_tls = matches!(error, ConnectError::Tls(_));

@@ -3,6 +3,8 @@
 //! This module supplies the load balancer with a worker's view of each endpoint: eligibility,
 //! in-flight requests, latency and age. The algorithms are in `proxy-balance`.
 
+pub(crate) mod abandoned;
+
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +17,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::Upstream;
+use crate::cluster::attempts::EndpointAttempts;
 use crate::cluster::endpoint_set::EndpointSet;
 use crate::cluster::outlier::counters::AttemptOutcome;
 use crate::cluster::pool::client_session::ClientSession;
@@ -178,18 +181,24 @@ impl Upstream {
     }
 
     #[inline(always)]
-    fn record_outcome(&self, endpoint: usize, seen: AttemptOutcome) {
+    pub(super) fn attempts(&self, endpoint: usize) -> &EndpointAttempts {
         let (shared, attempted) = (&self.shared, &self.endpoints[endpoint]);
         let register = || (shared.attempts).counters(&attempted.label, shared.workers.len());
-        let attempts = &attempted.attempts.get_or_init(register)[self.worker];
-        attempts.requests.increment();
-        if !matches!(seen, AttemptOutcome::Status(..500)) {
-            attempts.errors.increment();
+        attempted.attempts.get_or_init(register)
+    }
+
+    #[inline(always)]
+    fn record_outcome(&self, endpoint: usize, seen: AttemptOutcome) {
+        let attempts = &self.attempts(endpoint).workers[self.worker];
+        if let AttemptOutcome::Status(status) = seen {
+            attempts.responses.increment();
+            if status >= 500 {
+                attempts.error_responses.increment();
+            }
+        } else {
+            attempts.failures.increment();
         }
-        // A restart must not eject the only instance of a Service.
-        let is_sole = || self.cluster.service.is_some() && self.endpoints.len() == 1;
         if let Some(policy) = &self.cluster.outlier
-            && !(matches!(seen, AttemptOutcome::LocalFailure) && is_sole())
             && let Some(counters) = self.outlier_counters.get(endpoint)
         {
             counters.record(self.worker, policy, seen);

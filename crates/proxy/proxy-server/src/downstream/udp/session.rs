@@ -15,6 +15,7 @@ use tokio::io::Interest;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::replies::{Overdue, REPLY_TIMEOUT, Replies};
 use super::{BATCH, Flow, RECEIVE_BUFFER, UdpListener};
 use crate::cluster::{AttemptOutcome, Endpoint, Upstream, UpstreamSocket};
 use crate::context::{ActiveListener, WorkerListener};
@@ -22,6 +23,7 @@ use crate::downstream::drain::track_drain_deadline;
 use crate::downstream::report::Opening;
 use crate::downstream::sample;
 use crate::net::timer::{Progress, Timer, earlier};
+use crate::net::turn;
 use crate::stats::access_log::entry::{Entry, Transferred};
 use crate::stats::counters::GaugeGuard;
 use crate::stats::flags::ResponseFlag;
@@ -30,6 +32,9 @@ use crate::stats::signal::Signal;
 
 /// The idle timeout of a session while its listener drains.
 const DRAIN_IDLE: Duration = Duration::from_secs(1);
+
+/// How long a session that expires before [`REPLY_TIMEOUT`] must have waited, to have missed a reply.
+const EXPIRED_WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// A session waits for responses and for ICMP errors.
 const INTERESTS: Interest = Interest::READABLE.add(Interest::ERROR);
@@ -50,6 +55,11 @@ pub(super) struct Session {
     outcome: RefCell<Option<Option<ResponseFlag>>>,
     ended: Notify,
     has_response: Cell<bool>,
+    replies: Replies,
+    /// A missing reply has counted against the endpoint, and none has arrived since.
+    is_failing: Cell<bool>,
+    /// The session has been reported as an error, which it is only once.
+    is_reported: Cell<bool>,
     /// Datagrams and bytes received from the client; `sent` has those sent to it.
     received: Cell<(u64, u64)>,
     sent: Cell<(u64, u64)>,
@@ -81,6 +91,9 @@ impl Session {
             outcome: RefCell::default(),
             ended: Notify::new(),
             has_response: Cell::new(false),
+            replies: Replies::default(),
+            is_failing: Cell::new(false),
+            is_reported: Cell::new(false),
             received: Cell::default(),
             sent: Cell::default(),
         })
@@ -107,11 +120,14 @@ impl Session {
 
     /// Sends a client's datagram to the endpoint. Returns false if the session has ended, in which
     /// case a new one may send it.
-    pub(super) fn send(&self, datagram: &[u8]) -> bool {
+    pub(super) fn send(&self, udp: &UdpListener, datagram: &[u8]) -> bool {
         self.progress.mark();
+        let now = turn::now();
+        self.check_replies(udp, now, REPLY_TIMEOUT);
         // Tokio's `try_send` would fail until the runtime has seen the socket become writable.
         match SockRef::from(&self.upstream_socket.socket).send(datagram) {
             Ok(_) => {
+                self.replies.note_sent(now);
                 self.counters.count_signal(Signal::Datagram);
                 let (count, bytes) = self.received.get();
                 self.received
@@ -127,6 +143,42 @@ impl Session {
                 self.upstream.counters().datagrams_dropped.increment();
                 true
             }
+        }
+    }
+
+    /// Counts a reply that is missing after `timeout` against the endpoint, if one was expected.
+    fn check_replies(&self, udp: &UdpListener, now: Instant, timeout: Duration) {
+        let (upstream, endpoint) = (&self.upstream, self.endpoint_index);
+        let has_failed = match self.replies.take_overdue(now, timeout) {
+            None => false,
+            Some(Overdue::First(sent)) => upstream.record_no_first_reply(endpoint, sent),
+            Some(Overdue::Usual(sent)) => upstream.record_missing_reply(endpoint, sent),
+        };
+        if has_failed {
+            self.is_failing.set(true);
+            self.report_error(udp, ResponseFlag::UpstreamTimeout);
+        }
+    }
+
+    fn report_error(&self, udp: &UdpListener, flag: ResponseFlag) {
+        if !self.is_reported.replace(true) {
+            self.opening(udp, &udp.listener.active()).failed_later(flag);
+        }
+    }
+
+    fn record_reply(&self) {
+        let (upstream, endpoint, now) = (&self.upstream, self.endpoint_index, turn::now());
+        self.counters.count_signal(Signal::DatagramReply);
+        let (datagrams, _) = self.received.get();
+        self.replies.note_reply(datagrams);
+        upstream.record_datagram(endpoint, now);
+        let was_failing = self.is_failing.replace(false);
+        if !self.has_response.replace(true) {
+            self.counters.count_signal(Signal::Replied);
+            upstream.record_first_reply(endpoint, self.started);
+        } else if was_failing {
+            // This ends the endpoint's consecutive failures.
+            upstream.record_response(endpoint, 200, now);
         }
     }
 
@@ -164,7 +216,10 @@ impl Session {
             cluster,
             &drain_deadline
         ));
-        let deadline = || earlier(self.idle_deadline(&udp.listener), drain_deadline.get());
+        let deadline = || {
+            let end = earlier(self.idle_deadline(&udp.listener), drain_deadline.get());
+            earlier(end, self.replies.first_deadline())
+        };
         while self.outcome.borrow().is_none() {
             let activity = async {
                 tokio::select! {
@@ -181,16 +236,7 @@ impl Session {
                 tokio::task::yield_now().await;
             };
             if timer.until(deadline, activity).await.is_err() {
-                match drain_deadline
-                    .get()
-                    .is_some_and(|end| end <= Instant::now())
-                {
-                    true => self.end_with(Some(ResponseFlag::DrainTimeout)),
-                    false => {
-                        counters.udp.idle.increment();
-                        self.end();
-                    }
-                }
+                self.on_deadline(udp, drain_deadline.get());
             }
         }
         let flag = self.outcome.take().flatten();
@@ -198,13 +244,32 @@ impl Session {
             counters.flags[flag.index()].increment();
         }
         if let Some(flag @ ResponseFlag::UpstreamConnectFailure) = flag {
-            self.opening(udp, &active).failed_later(flag);
+            self.report_error(udp, flag);
             sampled.inspect(|hold| hold.fail());
         }
         counters.time.record(self.started.elapsed());
         drop(cleanup);
         if udp.worker.log.is_enabled() {
             udp.worker.log.write(&self.entry(&active, flag));
+        }
+    }
+
+    /// Handles the deadline that has passed: that of a drain, of idleness, or of the first reply.
+    fn on_deadline(&self, udp: &UdpListener, drain_deadline: Option<Instant>) {
+        let now = Instant::now();
+        let has_passed = |deadline: Option<Instant>| deadline.is_some_and(|at| at <= now);
+        if has_passed(drain_deadline) {
+            self.end_with(Some(ResponseFlag::DrainTimeout));
+        } else if has_passed(self.idle_deadline(&udp.listener)) {
+            // The last datagram of a longer session may well be a farewell.
+            if !self.has_response.get() {
+                self.check_replies(udp, now, EXPIRED_WAIT_MIN);
+            }
+            let active = udp.listener.active();
+            active.counters(udp.listener.worker).udp.idle.increment();
+            self.end();
+        } else {
+            self.check_replies(udp, now, REPLY_TIMEOUT);
         }
     }
 
@@ -243,12 +308,7 @@ impl Session {
                 match self.upstream_socket.socket.try_recv(buffer) {
                     Ok(count) => {
                         self.progress.mark();
-                        self.counters.count_signal(Signal::DatagramReply);
-                        if !self.has_response.replace(true) {
-                            self.counters.count_signal(Signal::Replied);
-                            self.upstream
-                                .record_response(self.endpoint_index, 200, self.started);
-                        }
+                        self.record_reply();
                         if udp.send_to_client(self.flow, &buffer[..count]) {
                             let (datagrams, bytes) = self.sent.get();
                             self.sent.set((datagrams + 1, bytes + count as u64));

@@ -3,6 +3,8 @@
 //! A client can make a healthy endpoint fail, with a short deadline, a slow upload or a huge head.
 //! Such failures must not count, or any client could get endpoints ejected.
 
+pub(super) mod hang;
+
 use std::time::Duration;
 
 use tokio::time::Instant;

@@ -3,6 +3,7 @@
 //! A call has no client, listener or route, so it uses the cluster directly instead of `dispatch`.
 //! It shares the load balancer, pools, limits, outlier detection and metrics with proxied requests.
 
+pub(super) mod ping;
 mod request;
 mod transport;
 

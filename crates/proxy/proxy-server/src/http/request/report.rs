@@ -124,7 +124,17 @@ pub(crate) fn classify(record: &RequestRecord<'_>, head: &RequestHead) -> (Outco
         flag: record.flag,
         is_tunnel,
     });
+    if record.status == 0 && is_left_at_hung_endpoint(record) {
+        return (OutcomeClass::Error, is_tunnel);
+    }
     (class, is_tunnel)
+}
+
+#[cold]
+fn is_left_at_hung_endpoint(record: &RequestRecord<'_>) -> bool {
+    use ResponseFlag::{DownstreamReset, DownstreamTermination};
+    matches!(record.flag, Some(DownstreamTermination | DownstreamReset))
+        && (record.endpoint.as_ref()).is_some_and(|endpoint| endpoint.is_hung())
 }
 
 #[inline]

@@ -43,6 +43,14 @@ impl ProxyMetrics {
                 it.healthy = it.healthy.min(it.endpoints - unreached);
             }
         }
+        // An application that hangs may pass its probe, and fails no connect.
+        for (key, shared) in &self.clusters(&[]) {
+            if let Some(counts) = clusters.get_mut(&**key) {
+                let unresponsive = shared.attempts.unresponsive(now) as u32;
+                let responsive = counts.endpoints.saturating_sub(unresponsive);
+                counts.healthy = counts.healthy.min(responsive);
+            }
+        }
         let used = BTreeSet::from_iter(flows.iter().filter_map(|it| it.cluster.as_deref()));
         clusters.retain(|key, it| {
             it.healthy < it.endpoints || (it.endpoints == 0 && used.contains(key.as_str()))
