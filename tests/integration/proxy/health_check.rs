@@ -123,6 +123,64 @@ fn a_node_takes_over_health_checks_when_a_checker_dies() {
     wait_verdict(&mesh, dies.address, "unhealthy");
 }
 
+/// The probers may be the ones that are cut off.
+#[test]
+fn a_node_that_is_left_without_an_endpoint_probes_it_and_gossips_nothing() {
+    let mesh = Mesh::start(4);
+    let mut dies = Upstream::start("dies", (mesh.subnet.ip(102), 8000));
+    mesh.apply(&config(&[dies.address]));
+    wait_verdict(&mesh, dies.address, "healthy");
+    let idle = until_some("three of four nodes probe", || {
+        let idle = Vec::from_iter((0..4).filter(|index| probes(&mesh, *index) < 1.0));
+        (idle.len() == 1).then(|| idle[0])
+    });
+    dies.die();
+    until("the fourth node has a verdict of its own", || {
+        mesh.nodes[idle].metric("skein_probe_transitions_total") > 0.0
+    });
+    dies.revive();
+    wait_verdict(&mesh, dies.address, "healthy");
+    assert!(mesh.nodes[idle].metric("skein_gossip_reports_written_total") < 1.0);
+}
+
+#[test]
+fn a_failing_endpoint_gets_no_request_after_a_restart_until_one_check_passes() {
+    real_timeouts();
+    let mut mesh = Mesh::start(1);
+    let stays = Upstream::start("stays", (mesh.subnet.ip(101), 8000));
+    let mut fails = Upstream::start("fails", (mesh.subnet.ip(102), 8000));
+    fails.fail_health_checks();
+    let config = config(&[stays.address, fails.address]);
+    mesh.apply(&config);
+    let file = mesh.nodes[0].data.join("last-known-failures.json");
+    until("the failure is saved", || {
+        let saved = std::fs::read_to_string(&file).unwrap_or_default();
+        saved.contains(&fails.address.to_string())
+    });
+    // From here on, no series of checks is long enough to change a verdict.
+    mesh.apply(&config.replace("_after: 2", "_after: 100000"));
+    let serves = |mesh: &Mesh, name: &str| {
+        let response = get(mesh.nodes[0].address(8080), "any", "/");
+        response.is_ok_and(|response| response.body.starts_with(name))
+    };
+    assert!(mesh.nodes[0].stop().success());
+    mesh.nodes[0].start();
+    until("the node serves", || serves(&mesh, "stays"));
+    until("the checks run", || {
+        assert!(serves(&mesh, "stays"));
+        mesh.nodes[0].admin("/ready").is_some() && probes(&mesh, 0) > 6.0
+    });
+    assert_eq!(fails.requests(), 0);
+    fails.die();
+    fails.revive();
+    until("the endpoint is used again", || serves(&mesh, "fails"));
+
+    mesh.nodes[0].kill();
+    std::fs::write(&file, "damaged").unwrap();
+    mesh.nodes[0].start();
+    until("a damaged file is ignored", || serves(&mesh, "fails"));
+}
+
 /// A node that lacks a cluster cannot check it, so no endpoints may be assigned to such nodes.
 #[test]
 fn a_cluster_on_one_node_has_all_its_endpoints_checked() {

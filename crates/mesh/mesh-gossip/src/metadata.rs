@@ -165,6 +165,10 @@ pub struct NodeState {
     pub load_percent: u8,
     /// The store revision of the newest ACME challenge that the node responds to; 0 if it has none.
     pub challenge_revision: i64,
+    /// When the newest certificate of its services becomes valid, in seconds since the Unix epoch. A
+    /// node whose clock shows an earlier time cannot call that service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificates_valid_from: Option<u64>,
     /// Set by a leader that has a quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quorum: Option<QuorumInfo>,

@@ -3,7 +3,8 @@
 //! The store's health is not part of it, because the proxy does not need the store.
 //!
 //! A config reaches every node, so a node that cannot run it is unready only while enough others
-//! can. Those are ready, and thus no config makes all nodes unready.
+//! can. Those are ready, and thus no config makes all nodes unready. The same holds for a node
+//! that its network or its clock isolates.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +48,8 @@ pub(crate) fn judge(status: &StatusHandle, active: &ActiveConfig, phase: Phase) 
         },
         never_opened: &never_opened,
     };
-    match conditions.unready_reason() {
+    let isolation = || status.isolation().map(str::to_owned);
+    match conditions.unready_reason().or_else(isolation) {
         Some(reason) => Readiness::NotReady(reason),
         None => Readiness::Ready {
             warning: status.store_error(),

@@ -79,6 +79,19 @@ impl CertificateKeeper {
         self.table.mesh_size()
     }
 
+    /// When the newest certificate of a service that runs on this node becomes valid.
+    pub fn valid_from(&self) -> Option<u64> {
+        self.table.valid_from()
+    }
+
+    /// Whether this node's clock accepts the certificate with which its listeners call Services, and
+    /// those of the instances, given each peer's [`Self::valid_from`]. `None` if they call none.
+    pub(crate) fn is_clock_usable(&self, peers: impl Iterator<Item = u64>) -> Option<bool> {
+        let (own, now) = (self.table.edge_certificate()?, unix_now());
+        let mut starts = peers.chain(self.valid_from());
+        Some(own.is_valid_at(now) && starts.all(|start| start <= now))
+    }
+
     /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
         registry.register_collector(Box::new(report::Metrics(Arc::clone(&self.table))));

@@ -252,6 +252,16 @@ impl HostedHealth for HealthTracker {
             .is_some_and(|it| it.about == sites::INBOUND)
     }
 
+    fn judge_clock(&self, peers: &Peers) -> Option<Verdict> {
+        let states = peers.alive().map(|peer| &peer.metadata.state);
+        let starts = states.filter_map(|state| state.certificates_valid_from);
+        Some(if self.certificates.is_clock_usable(starts)? {
+            Verdict::Healthy
+        } else {
+            Verdict::Unhealthy
+        })
+    }
+
     async fn changed(&mut self) {
         tokio::select! {
             Ok(()) = self.table.changed() => self.table.mark_changed(),

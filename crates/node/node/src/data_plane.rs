@@ -16,6 +16,7 @@ use node_config::{edition, persist};
 use node_mesh::reports::{LocalReports, Replayer, TrafficLog};
 use node_proxy::acme::local::LocalCertificates;
 use node_proxy::discovery::dns;
+use node_proxy::discovery::health::SavedFailures;
 use node_proxy::discovery::registrations::Registrations;
 use node_proxy::reconcile::listener_statuses;
 use node_proxy::watchdog;
@@ -51,6 +52,8 @@ pub(crate) struct DataPlane {
     pub(crate) active: watch::Sender<Arc<ActiveConfig>>,
     pub(crate) registrations: Arc<Registrations>,
     pub(crate) dns: Arc<DnsDiscovery>,
+    /// The endpoints that were failing when this run of the control plane began.
+    pub(crate) failures: SavedFailures,
     pub(crate) supervisor: Arc<ConfigSupervisor>,
     pub(crate) events: EventLog,
     pub(crate) services: Arc<ServiceHost>,
@@ -91,6 +94,7 @@ impl DataPlane {
         registrations.restore(&proxy, &active.compiled.config);
         let config = Arc::clone(&active.compiled.config);
         let dns = dns::start(options, &proxy, &config, dns::from_disk(options));
+        let failures = restore_failures(options, &proxy);
         if active.has_config() && options.config_gate.is_none() {
             edition::activate(config.edition());
             active.set_listeners(listener_statuses(proxy.resume(config).await));
@@ -124,6 +128,7 @@ impl DataPlane {
             active,
             registrations: Arc::new(registrations),
             dns: Arc::new(dns),
+            failures,
             supervisor,
             events,
             service_tls,
@@ -151,6 +156,7 @@ impl DataPlane {
         let dns = dns::start(options, &self.proxy, &config, self.dns.saved());
         Self {
             dns: Arc::new(dns),
+            failures: SavedFailures::load(&options.data_dir),
             ..self.clone()
         }
     }
@@ -164,6 +170,12 @@ fn filter_context(options: &NodeOptions, gossip_keys: &KeyRing, keys: &DataKeys)
         secrets: Some(Arc::new(keys.clone())),
         ..NodeContext::default()
     }
+}
+
+fn restore_failures(options: &NodeOptions, proxy: &ProxyServer) -> SavedFailures {
+    let failures = SavedFailures::load(&options.data_dir);
+    failures.restore(proxy);
+    failures
 }
 
 fn restore_registrations(options: &NodeOptions) -> Registrations {

@@ -31,6 +31,7 @@ use node_observe::status::problems::OpenProblems;
 use node_observe::status::symptoms::SymptomsPart;
 use node_observe::status::{metadata, metrics};
 use node_observe::views::{CertificatesPart, ViewSources, Views};
+use node_proxy::discovery::health::Standing;
 use node_proxy::{acme, tickets};
 use node_services::health::Hosts;
 use node_trust::identity::adoption::Adoption;
@@ -88,6 +89,7 @@ pub(crate) struct TaskOutputs {
     pub(crate) checker: HealthChecker,
     pub(crate) verdicts: watch::Sender<Arc<Reports>>,
     pub(crate) health: watch::Sender<Arc<HealthView>>,
+    pub(crate) standing: watch::Sender<Standing>,
     pub(crate) membership: watch::Sender<MembershipStatus>,
     pub(crate) load: watch::Sender<Load>,
     pub(crate) backups: Arc<BackupStats>,
@@ -230,6 +232,7 @@ impl Node {
                 .with_dialer(data_plane.proxy.local_dialer()),
             verdicts,
             health: watch::Sender::default(),
+            standing: watch::Sender::default(),
             membership: watch::Sender::default(),
             load: watch::Sender::default(),
             backups: Arc::default(),
@@ -248,6 +251,8 @@ impl Node {
             filter_errors: data_plane.proxy.filter_errors(),
             file_roots: data_plane.proxy.file_roots(),
             services: data_plane.services.problems.clone(),
+            service_certificates: data_plane.services.certificates.clone(),
+            standing: outputs.standing.subscribe(),
             workers: data_plane.proxy.liveness(),
             membership: outputs.membership.subscribe(),
             load: outputs.load.subscribe(),

@@ -10,6 +10,7 @@ use control_api::agent::relay_server::RelayServer;
 use control_api::agent::selective_feed_server::SelectiveFeedServer;
 use control_api::service::oidc_sessions_server::OidcSessionsServer;
 use lifecycle::{Shutdown, TaskFailure};
+use mesh_health::HealthView;
 use node_agents::cells::RelayService;
 use node_agents::cells::hub::Hub;
 use node_agents::feed::Feed;
@@ -61,7 +62,7 @@ pub(crate) fn start(node: &Node, status: StatusHandle, outputs: TaskOutputs) {
 /// Starts the tasks that servers and agents both run.
 pub(crate) fn start_common(node: &Node, status: StatusHandle, outputs: TaskOutputs) {
     node.mesh_executor.enter(|| {
-        start_persistence_tasks(node);
+        start_persistence_tasks(node, outputs.health.subscribe());
         start_status_tasks(node, status, outputs.load);
         start_rate_limit_tasks(node);
         start_service_tasks(node);
@@ -77,6 +78,7 @@ pub(crate) fn start_common(node: &Node, status: StatusHandle, outputs: TaskOutpu
     });
     let health = HealthTask {
         local_id: node.info.id,
+        name: node.info.options.name.clone(),
         gossip: node.gossip.clone(),
         proxy: node.data_plane.proxy.clone(),
         active: node.data_plane.active.subscribe(),
@@ -85,8 +87,10 @@ pub(crate) fn start_common(node: &Node, status: StatusHandle, outputs: TaskOutpu
             .data_plane
             .services
             .health(node.relayed_hosts.subscribe()),
+        saved: node.data_plane.failures.clone(),
         verdicts: outputs.verdicts,
         view: outputs.health,
+        standing: outputs.standing,
     };
     let start_health = || node.tasks.spawn("health checks", health.run());
     node.health_executor.enter(start_health);
@@ -315,7 +319,7 @@ fn start_member_tasks(
 }
 
 /// The tasks that save what the next start needs.
-fn start_persistence_tasks(node: &Node) {
+fn start_persistence_tasks(node: &Node, health: watch::Receiver<Arc<HealthView>>) {
     let (info, data_plane, tasks) = (&node.info, &node.data_plane, &node.tasks);
     let (writer, active) = (node.config_writer.clone(), data_plane.active.subscribe());
     tasks.spawn(
@@ -331,6 +335,11 @@ fn start_persistence_tasks(node: &Node) {
     tasks.spawn(
         "DNS cache",
         dns::persist(data_plane.dns.clone(), info.clone()),
+    );
+    let (failures, proxy) = (data_plane.failures.clone(), data_plane.proxy.clone());
+    tasks.spawn(
+        "failure cache",
+        failures.persist(health, proxy, info.clone()),
     );
     tasks.spawn(
         "known peers",

@@ -403,6 +403,10 @@ impl CheckTask {
         let attempt = Box::pin(check::check(address, &self.probe, &self.dialer, connectors));
         let result = attempt.await;
         drop(permit);
+        let is_of_traffic_port = self.probe.port.is_none() && self.probe.socket.is_none();
+        if is_of_traffic_port && matches!(result, Err(HealthCheckError::TimedOut)) {
+            self.dialer.suspect(address);
+        }
         if let Some(last) = &self.last {
             let result = result.as_ref().copied().map_err(ToString::to_string);
             last.set(address, &self.probe, result);

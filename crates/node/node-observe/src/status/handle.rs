@@ -15,7 +15,9 @@ use node_base::state::stamp;
 use node_base::state::store::StoreHandle;
 use node_mesh::membership::MembershipStatus;
 use node_proxy::discovery::dns;
+use node_proxy::discovery::health::Standing;
 use node_proxy::discovery::registrations::Registrations;
+use node_services::certificates::CertificateKeeper;
 use node_services::problems::Problems;
 use node_trust::identity::local::LocalIdentity;
 use proxy_dns::DnsDiscovery;
@@ -43,6 +45,8 @@ pub struct StatusSources {
     pub registrations: Arc<Registrations>,
     pub dns: Arc<DnsDiscovery>,
     pub services: Problems,
+    pub service_certificates: CertificateKeeper,
+    pub standing: watch::Receiver<Standing>,
     pub active: watch::Receiver<Arc<ActiveConfig>>,
     pub challenge_revision: watch::Receiver<i64>,
     pub cluster_errors: watch::Receiver<Vec<ClusterError>>,
@@ -119,6 +123,7 @@ impl StatusHandle {
             workers: sources.info.options.workers,
             load_percent,
             challenge_revision: *sources.challenge_revision.borrow(),
+            certificates_valid_from: sources.service_certificates.valid_from(),
             quorum: leading.as_ref().map(voters::describe),
         };
         NodeMetadata { identity, state }
@@ -195,6 +200,11 @@ impl StatusHandle {
             .contains(&self.sources.info.options.name, revision)
     }
 
+    /// Set while this node fails the traffic that its peers serve.
+    pub fn isolation(&self) -> Option<&'static str> {
+        self.sources.standing.borrow().unready_reason
+    }
+
     /// Set while another mesh takes this node's address for one of its own.
     pub fn other_mesh_warning(&self) -> Option<String> {
         self.sources.identity.as_ref()?.other_mesh_warning()
@@ -265,7 +275,8 @@ impl StatusHandle {
         self.sources.file_roots.errors(edition)
     }
 
-    /// Invalid registrations and containers, names that fail to resolve, and unusable roots.
+    /// Invalid registrations and containers, names that fail to resolve, unusable roots, and
+    /// unreachable endpoints.
     fn warnings(&self, active: &ActiveConfig) -> Vec<Warning> {
         let invalid = self.sources.registrations.errors(REGISTRATION_WARNINGS_MAX);
         let invalid = invalid.iter().map(metadata::warning);
@@ -287,6 +298,7 @@ impl StatusHandle {
         invalid
             .chain(containers)
             .chain(dns::warnings(&self.sources.dns))
+            .chain(self.sources.standing.borrow().warnings.clone())
             .chain(roots)
             .collect()
     }

@@ -1,9 +1,13 @@
 //! Shared health checking: runs this node's probes, gossips the results, and passes the merged view
 //! of all nodes' reports to the proxy.
 //!
-//! This module only connects the parts; the merge rule is in `mesh-health`.
+//! This module only connects the parts; the rules are in `mesh-health`.
 
+mod routed;
+mod saved;
+mod standing;
 mod union;
+mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,16 +15,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mesh_gossip::{Gossip, Peers};
-use mesh_health::{ClusterMap, EndpointKey, Health, HealthView, Merger, Probed, Reports};
+use mesh_health::{
+    ClusterMap, Doubts, EndpointKey, Evidence, Health, HealthView, Merger, Probed, Report, Reports,
+    slowdown,
+};
 use model::{NodeId, NodeName};
 use node_base::state::active_config::ActiveConfig;
 use proxy_config::compiled::{Cluster, CompiledConfig, Endpoint, HealthCheck};
 use proxy_inspect::explain::Verdict;
-use proxy_server::ProxyServer;
 use proxy_server::health_check::HealthChecker;
+use proxy_server::{ProxyServer, Reachability};
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 
+pub use crate::discovery::health::saved::SavedFailures;
+pub use crate::discovery::health::standing::Standing;
+use crate::discovery::health::standing::{Inputs, StandingMonitor};
 use crate::discovery::health::union::Union;
 
 /// The longest time between two rounds: reports expire, and this node's lease needs renewing.
@@ -50,6 +60,10 @@ pub trait HostedHealth: Send {
     /// Whether `node` is an agent of another zone that can only dial out.
     fn only_dials_out(&self, node: &NodeName) -> bool;
 
+    /// Whether the certificates that calls from this node's listeners need are valid by its clock;
+    /// `None` if there are none.
+    fn judge_clock(&self, peers: &Peers) -> Option<mesh_health::Verdict>;
+
     /// Waits until an endpoint on this node changes, or one that the servers relay.
     fn changed(&mut self) -> impl Future<Output = ()> + Send;
 }
@@ -57,15 +71,19 @@ pub trait HostedHealth: Send {
 /// The task that probes, reports and merges.
 pub struct HealthTask<H> {
     pub local_id: NodeId,
+    pub name: NodeName,
     pub gossip: Arc<Gossip>,
     pub proxy: Arc<ProxyServer>,
     pub active: watch::Receiver<Arc<ActiveConfig>>,
     pub checker: HealthChecker,
     pub hosted: H,
-    /// An output: all of this node's verdicts.
+    pub saved: SavedFailures,
+    /// An output: this node's verdicts as a prober or a host.
     pub verdicts: watch::Sender<Arc<Reports>>,
     /// An output: the view that was last passed to the proxy.
     pub view: watch::Sender<Arc<HealthView>>,
+    /// An output.
+    pub standing: watch::Sender<Standing>,
 }
 
 impl<H: HostedHealth> HealthTask<H> {
@@ -76,7 +94,12 @@ impl<H: HostedHealth> HealthTask<H> {
         let mut reports = self.checker.reports();
         let mut cluster_updates = self.proxy.cluster_updates();
         let mut assignments = Assignments::new(self.local_id, self.checker);
+        self.saved.recall(&mut assignments.merger, &self.proxy);
+        // The proxy started with these failures, so even an empty view must replace them.
+        let mut restored = (!self.saved.is_empty()).then(ClusterMap::default);
+        let mut monitor = StandingMonitor::new(self.name, self.standing);
         let (mut all_reports, mut all_health) = (Union::new(), Union::new());
+        let mut gossiped = Union::new();
         loop {
             let config = self.active.borrow_and_update().compiled.config.clone();
             let current_peers = peers.borrow_and_update().clone();
@@ -89,6 +112,10 @@ impl<H: HostedHealth> HealthTask<H> {
                 .filter(|it| !self.hosted.only_dials_out(&it.metadata.identity.name))
                 .map(|it| it.metadata.identity.node_id)
                 .collect();
+            let is_same_config = Arc::ptr_eq(&config, &assignments.config);
+            if !is_same_config || updated.as_ref().is_none_or(|keys| !keys.is_empty()) {
+                monitor.invalidate();
+            }
             let stale = assignments.advance(config, members, updated.is_none());
             for key in &stale {
                 assignments.reassign(key, probes_of(&self.proxy, key));
@@ -99,22 +126,29 @@ impl<H: HostedHealth> HealthTask<H> {
                 consume_budget().await;
             }
             let local_reports = reports.borrow_and_update().clone();
-            if let Some(all) = all_reports.update([&local_reports, self.hosted.reports()]) {
+            assignments.merge(&local_reports, &current_peers);
+            assignments.review_doubts(&self.proxy).await;
+            if let Some(all) = all_reports.update([&assignments.assigned, self.hosted.reports()]) {
                 self.verdicts.send_replace(Arc::new(all));
             }
-            self.gossip.publish_reports(&self.verdicts.borrow());
-            let merger = &mut assignments.merger;
-            merger.set_local_reports(&local_reports);
-            merger.set_peers(current_peers.reports());
-            merger.merge(Instant::now());
-            if let Some(clusters) =
-                all_health.update([&merger.view().clusters, self.hosted.health()])
-            {
+            let view =
+                all_health.update([&assignments.merger.view().clusters, self.hosted.health()]);
+            if let Some(clusters) = view.or(restored.take()) {
                 let version = self.view.borrow().version + 1;
                 let view = Arc::new(HealthView { version, clusters });
                 self.proxy.set_health(Arc::clone(&view));
                 self.view.send_replace(view);
             }
+            let view = self.view.borrow().clone();
+            let inputs = Inputs {
+                proxy: &self.proxy,
+                config: &assignments.config,
+                peers: &current_peers,
+                view: &view,
+            };
+            monitor.update(&inputs, || self.hosted.judge_clock(&current_peers));
+            gossiped.update([all_reports.all(), monitor.reports()]);
+            self.gossip.publish_reports(gossiped.all());
             tokio::time::sleep(BATCH_DELAY).await;
             tokio::select! {
                 () = wait_for_change(&mut self.active, &mut peers, &mut reports) => {}
@@ -133,6 +167,11 @@ struct Assignments {
     live: BTreeSet<NodeId>,
     checker: HealthChecker,
     merger: Merger,
+    doubts: Doubts,
+    /// When the doubts about all clusters are next reviewed.
+    next_review: Instant,
+    /// The checker's reports without the doubted endpoints, whose verdicts no peer would count.
+    assigned: Reports,
 }
 
 impl Assignments {
@@ -143,6 +182,9 @@ impl Assignments {
             live: BTreeSet::from([local_id]),
             checker,
             merger: Merger::new(local_id),
+            doubts: Doubts::default(),
+            next_review: Instant::now(),
+            assigned: Reports::default(),
         }
     }
 
@@ -188,19 +230,85 @@ impl Assignments {
         self.assign_local_probes(key, probes);
     }
 
-    /// Gives the health checker the endpoints of one cluster that are assigned to this node.
+    /// Gives the health checker the endpoints of one cluster that this node is assigned or doubts.
     fn assign_local_probes(
         &mut self,
         key: &Arc<str>,
         mut probes: BTreeMap<EndpointKey, HealthCheck>,
     ) {
-        let assignment = self.merger.assignment();
-        probes.retain(|endpoint, _| {
-            assignment
-                .probers(key, endpoint.address)
-                .contains(&self.local_id)
+        probes.retain(|endpoint, probe| {
+            if self.is_prober(key, endpoint.address) {
+                return true;
+            }
+            probe.every = probe.every.saturating_mul(slowdown(self.live.len()));
+            self.doubts.contains(key, endpoint.address)
         });
         self.checker.assign_cluster(key, probes);
+    }
+
+    fn is_prober(&self, key: &str, address: SocketAddr) -> bool {
+        let probers = self.merger.assignment().probers(key, address);
+        probers.contains(&self.local_id)
+    }
+
+    /// Merges the checker's reports with those of the peers, and updates `assigned`.
+    fn merge(&mut self, local: &Reports, peers: &Peers) {
+        self.merger.set_local_reports(local);
+        self.merger.set_peers(peers.reports());
+        self.merger.merge(Instant::now());
+        for key in self.merger.merged() {
+            let mut report: Report = local.get(key).cloned().unwrap_or_default();
+            (report.verdicts).retain(|address, _| self.is_prober(key, *address));
+            if report.verdicts.is_empty() {
+                self.assigned.remove(key);
+            } else if self.assigned.get(key) != Some(&report) {
+                self.assigned.insert(Arc::clone(key), report);
+            }
+        }
+    }
+
+    /// Starts and stops the probes of doubted endpoints, and suspects those that a prober has just
+    /// found unhealthy.
+    async fn review_doubts(&mut self, proxy: &ProxyServer) {
+        let mut keys = self.merger.merged().clone();
+        if Instant::now() >= self.next_review {
+            self.next_review = Instant::now() + MERGE_INTERVAL;
+            keys.extend(self.doubts.clusters().cloned());
+        }
+        let unreachable = proxy.reachability().unreachable();
+        for key in keys {
+            let (cluster, now) = (proxy.cluster(&key), Instant::now());
+            let probe = cluster.as_ref().and_then(|cluster| cluster.probe.as_ref());
+            let evidence = Evidence {
+                opinions: &self.merger.opinions(&key, now),
+                every: probe.map_or(Duration::ZERO, |probe| probe.every),
+                nodes: self.live.len(),
+                now,
+            };
+            let is_unreachable = |address| unreachable.contains(&address);
+            let review = self.doubts.review(&key, &evidence, is_unreachable);
+            if review.has_changed {
+                self.assign_local_probes(&key, probes_of(proxy, &key));
+            }
+            if let Some(cluster) = cluster.filter(|_| !review.newly_failing.is_empty()) {
+                self.suspect(proxy.reachability(), &cluster, &review.newly_failing);
+            }
+            consume_budget().await;
+        }
+    }
+
+    /// Has this node find out whether it reaches the `failing` endpoints, which are ascending.
+    fn suspect(&self, reachability: &Reachability, cluster: &Cluster, failing: &[SocketAddr]) {
+        // Neither a probe of another port nor a TCP dial shows whether the traffic gets through.
+        let probes_traffic_port = cluster.probe.as_ref().is_some_and(|it| it.port.is_none());
+        if !probes_traffic_port || routed::carries_udp(&self.config, &cluster.key) {
+            return;
+        }
+        let endpoints = cluster.endpoints.iter();
+        let failing = endpoints.filter(|endpoint| failing.binary_search(&endpoint.address).is_ok());
+        for address in failing.filter_map(Reachability::address_of) {
+            reachability.suspect(address);
+        }
     }
 }
 

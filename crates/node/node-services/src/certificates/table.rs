@@ -213,6 +213,22 @@ impl Table {
         held.chain(edge).map(describe).collect()
     }
 
+    /// When the newest certificate of a service that runs on this node becomes valid.
+    pub(super) fn valid_from(&self) -> Option<u64> {
+        let state = self.state.borrow();
+        let held = (state.entries.values()).filter(|entry| !entry.users.is_empty());
+        let credentials = held.filter_map(|entry| entry.credentials.as_ref());
+        credentials.map(|it| it.certificate().not_before()).max()
+    }
+
+    /// The certificate with which listeners call Services, if they do.
+    pub(super) fn edge_certificate(&self) -> Option<Certificate> {
+        let is_edge = self.config().services.is_edge();
+        let state = self.state.borrow();
+        let entry = state.entries.get(&ServiceId::Edge).filter(|_| is_edge)?;
+        Some(entry.credentials.as_ref()?.certificate().clone())
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.state.borrow().entries.is_empty()
     }

@@ -2,7 +2,7 @@
 
 use mesh_health::ClusterMap;
 
-/// The clusters that the health checker probes, together with those of services.
+/// For example, the clusters that the health checker probes together with those of services.
 pub(super) struct Union<T> {
     parts: [ClusterMap<T>; 2],
     all: ClusterMap<T>,
@@ -14,6 +14,10 @@ impl<T: Clone + Eq> Union<T> {
             parts: Default::default(),
             all: ClusterMap::default(),
         }
+    }
+
+    pub(super) fn all(&self) -> &ClusterMap<T> {
+        &self.all
     }
 
     /// Takes the current parts. Returns the union if it changed.
