@@ -36,6 +36,7 @@ KINDS = [
     ("port-80", "visitors", PLACES, 0.5),
     ("signed-in", "staff", PLACES, 1),
     ("report", "staff", ("m1", AGENT), 1),
+    ("stock", "staff", PLACES, 0.5),
     ("etcd3", "orders", SERVERS, 0.5),
     ("by-proxy", "worker", PLACES, 1),
     ("by-dns", "worker", PLACES, 0.5),

@@ -52,6 +52,8 @@ class Deployment:
         self.laptop, self.bridge = box, Bridge(box)
         self.clients = Clients()
         self.portal = Portal(box, self.bridge.gateway)
+        self.warehouse = Machine(self.bridge, 5, "warehouse")
+        self.boot_warehouse()
         self.password = secrets.token_hex(12)
         self.token = secrets.token_hex(12)
         self.release = 1
@@ -84,7 +86,7 @@ class Deployment:
         self.operate("secret", "create", "api-env", "--from-env-file=api.env")
         for name, file in self.portal.secret_files.items():
             self.operate("secret", "create", name, f"--from-file=key={file}")
-        values = {"SITE": SITE, "HOME": laptop.home, "LAPTOP": self.bridge.gateway}
+        values = {"SITE": SITE, "HOME": laptop.home, "LAPTOP": self.bridge.gateway, "WAREHOUSE": self.warehouse.address}
         for file in shutil.copytree(HERE / "config/mesh", laptop.home / "config").iterdir():
             file.write_text(Template(file.read_text()).substitute(values))
         self.apply("--wait")
@@ -135,6 +137,11 @@ class Deployment:
         self.start_instances(place)
         self.wait_for_instances([place])
         self.start_worker(place)
+
+    def boot_warehouse(self) -> None:
+        """A machine without a node, whose application is an endpoint of the Cluster `stock`."""
+        self.warehouse.connect()
+        self.warehouse.start("stock", "python3", HERE / "apps/warehouse.py", self.warehouse.address)
 
     def join(self, place: str) -> None:
         self.boot(place, "join", self.operate("token", "create", "--role=server").strip())

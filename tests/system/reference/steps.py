@@ -110,20 +110,29 @@ def stall_disks(deployment: Deployment, judge: Judge) -> None:
 
 
 def kill_leader(deployment: Deployment, judge: Judge, candidates: list[str]) -> None:
-    """The leader's machine loses power, so that no peer gets a reset, and boots again."""
+    """The leader's machine and the warehouse lose power, so that no peer gets a reset, and boot again."""
     if (place := deployment.leader()) not in candidates:
         place = candidates[0]
         deployment.operate("member", "move-leader", deployment.nodes[place].name)
     machine = deployment.nodes[place].host
     judge.begin_outage(place)
     machine.disconnect()
+    deployment.warehouse.power_off()
     deployment.crash(place)
     judge.wait_until_blamed(place)
     _ask_whether_it_can_stop(deployment, next(it for it in SERVERS if it != place), obstacles=["quorum"])
     judge.wait_for_progress()
     machine.connect()
+    deployment.boot_warehouse()
+    booted = time.monotonic()
     deployment.boot(place)
     judge.end_outage(place)
+
+    def is_used_again() -> bool:
+        clients = [it for it in deployment.clients.all() if it.kind == "stock"]
+        return all(any(it.result and it.started > booted for it in client.outcomes) for client in clients)
+
+    eventually("every node uses the warehouse again", is_used_again)
     key_history.check_and_restore(deployment)
 
 

@@ -63,5 +63,16 @@ def report(place: str) -> Send:
     return send
 
 
+def stock(place: str) -> Send:
+    """Returns whether the warehouse's machine responded. The other endpoint is the portal's upstream."""
+
+    def send() -> bool:
+        response = request(f"https://{address_of(place)}:{PORT}/stock", host=DOMAIN, tls=TLS, seconds=TIMEOUT_SECONDS)
+        check(response.status == 200, f"status {response.status}: {response.text}")
+        return response.text == "warehouse"
+
+    return send
+
+
 if __name__ == "__main__":
-    run({"signed-in": signed_in, "report": report})
+    run({"signed-in": signed_in, "report": report, "stock": stock})

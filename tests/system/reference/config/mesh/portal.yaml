@@ -30,6 +30,7 @@ routes:
     buffering: { request: 1MiB, response: 1MiB }
     to: $LAPTOP:9000
   - { name: packages, match: { path_prefix: /packages }, to: "$LAPTOP:9000" }
+  - { name: stock, match: { path: /stock }, to: stock }
   - name: staff
     filters:
       - oidc:
@@ -51,3 +52,6 @@ probe:
   port: 9001
   steps: [{ send: "GET / HTTP/1.0\r\n\r\n", expect: " 200 OK" }, { expect: primary }]
   timeout: 5s
+---
+# It has no probe, so only the nodes' own traffic and dials show that the warehouse has lost power.
+{ kind: Cluster, name: stock, endpoints: ["$LAPTOP:9000", "$WAREHOUSE:9000"], balance: round_robin }
