@@ -118,7 +118,12 @@ impl Findings {
             results.filter(|result| **result == verdict).count()
         };
         if count(Verdict::Healthy) >= SILENT_MACHINES_MIN {
-            return Some(Verdict::Healthy);
+            // A node that is cut off too may have reached only its own addresses.
+            return Some(if self.silent.is_empty() {
+                Verdict::Healthy
+            } else {
+                Verdict::Unhealthy
+            });
         }
         (count(Verdict::Unhealthy) > 0).then_some(Verdict::Unhealthy)
     }

@@ -50,7 +50,7 @@ pub use certificates::ClusterError;
 pub use certificates::managed::{Challenge, ManagedCertificates};
 pub use cluster::{
     AddressClaim, ClaimGuard, ClusterCapacity, ClusterUpdates, InstanceSocket, LocalDialer,
-    PortOwner, Reachability, SocketSource, UsedServices,
+    PortOwner, Reachability, SocketSource, UsedServices, is_own_address,
 };
 pub use downstream::service_port::health_query::is_instance_usable;
 pub use downstream::tcp::forwarded::{ForwardError, ForwardedConnection};

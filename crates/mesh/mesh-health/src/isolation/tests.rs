@@ -67,6 +67,19 @@ fn a_node_is_isolated_only_while_a_peer_shows_that_it_reaches_the_machines() {
 }
 
 #[test]
+fn two_nodes_that_reach_only_their_own_addresses_stay_ready() {
+    let node = |own: [u8; 2], other: [u8; 2]| Findings {
+        silent: other.map(machine).into(),
+        dialed: own.map(|number| (machine(number), Verdict::Healthy)).into(),
+        clock: None,
+    };
+    assert_eq!(
+        judge(&[node([1, 2], [3, 4]), node([3, 4], [1, 2])]),
+        [None; 2]
+    );
+}
+
+#[test]
 fn one_machine_with_many_endpoints_is_not_enough() {
     let remote = [80, 81].map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
     assert_eq!(silent_machines(&remote, &remote.into()), BTreeSet::new());

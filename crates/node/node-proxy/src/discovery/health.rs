@@ -23,8 +23,8 @@ use model::{NodeId, NodeName};
 use node_base::state::active_config::ActiveConfig;
 use proxy_config::compiled::{Cluster, CompiledConfig, Endpoint, HealthCheck};
 use proxy_inspect::explain::Verdict;
+use proxy_server::ProxyServer;
 use proxy_server::health_check::HealthChecker;
-use proxy_server::{ProxyServer, Reachability};
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 
@@ -291,14 +291,14 @@ impl Assignments {
                 self.assign_local_probes(&key, probes_of(proxy, &key));
             }
             if let Some(cluster) = cluster.filter(|_| !review.newly_failing.is_empty()) {
-                self.suspect(proxy.reachability(), &cluster, &review.newly_failing);
+                self.suspect(proxy, &cluster, &review.newly_failing);
             }
             consume_budget().await;
         }
     }
 
     /// Has this node find out whether it reaches the `failing` endpoints, which are ascending.
-    fn suspect(&self, reachability: &Reachability, cluster: &Cluster, failing: &[SocketAddr]) {
+    fn suspect(&self, proxy: &ProxyServer, cluster: &Cluster, failing: &[SocketAddr]) {
         // Neither a probe of another port nor a TCP dial shows whether the traffic gets through.
         let probes_traffic_port = cluster.probe.as_ref().is_some_and(|it| it.port.is_none());
         if !probes_traffic_port || routed::carries_udp(&self.config, &cluster.key) {
@@ -306,8 +306,8 @@ impl Assignments {
         }
         let endpoints = cluster.endpoints.iter();
         let failing = endpoints.filter(|endpoint| failing.binary_search(&endpoint.address).is_ok());
-        for address in failing.filter_map(Reachability::address_of) {
-            reachability.suspect(address);
+        for address in failing.filter_map(|endpoint| proxy.dial_address(&cluster.key, endpoint)) {
+            proxy.reachability().suspect(address);
         }
     }
 }

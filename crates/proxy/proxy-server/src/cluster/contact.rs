@@ -280,7 +280,8 @@ impl Evidence {
             is_in_doubt: is_in_doubt || is_stalled,
             quiet,
             is_stalled,
-            is_silent: (samples >= SILENT_SAMPLES || is_unreachable) && quiet >= SILENT_TIME,
+            is_silent: (samples >= SILENT_SAMPLES || (is_unreachable && samples > 0))
+                && quiet >= SILENT_TIME,
         }
     }
 }
@@ -348,6 +349,20 @@ mod tests {
         assert!(after(trickle.clone()).quiet >= SILENCE_TIMEOUT);
         assert_eq!(after(trickle.clone().chain([ack])).quiet, Duration::ZERO);
         assert_eq!(after(trickle.chain([data; 4])).quiet, Duration::ZERO);
+    }
+
+    #[test]
+    fn failed_dials_alone_do_not_make_a_quiet_connection_silent() {
+        let quiet = TcpState {
+            quiet: SILENCE_TIMEOUT,
+            ..TcpState::default()
+        };
+        assert!(!Evidence::default().add(quiet, true).is_silent);
+        assert!(
+            Evidence::default()
+                .add(TcpState { probes: 1, ..quiet }, true)
+                .is_silent
+        );
     }
 
     proptest! {

@@ -235,13 +235,19 @@ impl Dialer {
         self.local.reachability()
     }
 
-    /// The address by which `endpoint` may fall silent. `None` if it has no ordinary TCP socket, or is
-    /// an instance on this node.
-    pub(crate) fn remote_address(&self, endpoint: &Endpoint) -> Option<SocketAddr> {
-        Reachability::address_of(endpoint).filter(|address| match &endpoint.instance {
-            Some(instance) => instance.node.as_str() != &*self.local.0.node,
-            None => self.access(*address, None) == Access::Direct,
+    /// The address that a connection to `endpoint` dials, if that takes an ordinary TCP socket and this
+    /// cluster may connect to it.
+    pub(crate) fn dial_address(&self, endpoint: &Endpoint) -> Option<SocketAddr> {
+        Reachability::address_of(endpoint).filter(|address| {
+            endpoint.instance.is_some() || self.access(*address, None) == Access::Direct
         })
+    }
+
+    /// The same, except for an instance on this node, which cannot fall silent.
+    pub(super) fn remote_address(&self, endpoint: &Endpoint) -> Option<SocketAddr> {
+        let mut instance = endpoint.instance.iter();
+        let is_hosted = instance.any(|instance| instance.node.as_str() == &*self.local.0.node);
+        self.dial_address(endpoint).filter(|_| !is_hosted)
     }
 
     /// Has `address` dialled in the background, if this cluster may connect to it.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The least time between the starts of two dials of one address.
 const DIAL_INTERVAL: Duration = Duration::from_secs(1);
-/// Further dials wait for their turn.
+/// The most first dials in flight, and the most repeated ones. Further dials wait for their turn.
 const DIALS_MAX: usize = 128;
 /// Data that arrived this long before a dial started still outweighs its failure.
 const HEARD_MARGIN: Duration = Duration::from_millis(500);
@@ -41,11 +42,32 @@ pub(crate) type Addresses = Arc<BTreeSet<SocketAddr>>;
 pub(crate) enum Reach {
     /// Its first dial has not ended.
     Suspected,
-    /// It has just accepted or refused a connection.
-    Reached,
+    /// It has just accepted a connection.
+    Accepting,
+    /// It has just refused one, so its machine is there.
+    Refusing,
     /// Dials fail, but established connections work, as with a full accept queue.
     NotAccepting,
     Unreachable,
+}
+
+impl Reach {
+    /// What a connect that ended with `error` shows. `None` for a local error, which proves nothing.
+    pub(crate) fn after_connect(error: Option<&io::Error>) -> Option<Self> {
+        match error.map(io::Error::kind) {
+            None => Some(Self::Accepting),
+            Some(ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset) => Some(Self::Refusing),
+            Some(
+                ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable,
+            ) => Some(Self::Unreachable),
+            Some(_) => None,
+        }
+    }
+
+    /// Whether the address is still being dialled.
+    pub(crate) fn is_suspect(self) -> bool {
+        !matches!(self, Self::Accepting | Self::Refusing)
+    }
 }
 
 /// This node's view of which addresses it can reach. Clones share it.
@@ -67,6 +89,12 @@ struct Table {
     unreachable: Addresses,
 }
 
+/// Requests wait for the first dial of an address, so it does not queue behind those of dead machines.
+struct Permits {
+    first: Semaphore,
+    repeated: Semaphore,
+}
+
 #[derive(Debug, Clone, Copy)]
 struct Suspect {
     reach: Reach,
@@ -78,7 +106,7 @@ struct Suspect {
 
 impl Reachability {
     /// The address that a connection to `endpoint` dials, unless it stays on this machine's sockets.
-    pub fn address_of(endpoint: &Endpoint) -> Option<SocketAddr> {
+    pub(super) fn address_of(endpoint: &Endpoint) -> Option<SocketAddr> {
         let is_direct = endpoint.socket.is_none() && !is_workload_ip(endpoint.address.ip());
         let via = endpoint.instance.as_ref().map(|instance| instance.via);
         via.or_else(|| is_direct.then_some(endpoint.address))
@@ -110,14 +138,14 @@ impl Reachability {
         table.unreachable.range(first..=last).next().is_some()
     }
 
-    /// Whether there is fresh proof that the address is reachable. If nothing is known, dials it.
+    /// Whether there is fresh proof that a server at the address is reachable. If nothing is known, dials it.
     pub(crate) fn confirm(&self, address: SocketAddr) -> bool {
         let mut table = self.0.table.lock();
         let reach = table.suspects.get(&address).map(|suspect| suspect.reach);
         if reach.is_none() {
             self.add(&mut table, address);
         }
-        matches!(reach, Some(Reach::Reached | Reach::NotAccepting))
+        matches!(reach, Some(Reach::Accepting | Reach::NotAccepting))
     }
 
     /// Records that a connection to a suspect received something at `time`.
@@ -138,7 +166,10 @@ impl Reachability {
 
     /// Makes the dials. One worker runs it.
     pub(crate) async fn run(self) {
-        let permits = Arc::new(Semaphore::new(DIALS_MAX));
+        let permits = Rc::new(Permits {
+            first: Semaphore::new(DIALS_MAX),
+            repeated: Semaphore::new(DIALS_MAX),
+        });
         let mut review = Instant::now() + REVIEW_INTERVAL;
         loop {
             for address in std::mem::take(&mut self.0.table.lock().new) {
@@ -157,19 +188,24 @@ impl Reachability {
         }
     }
 
-    async fn settle(self, address: SocketAddr, permits: Arc<Semaphore>) {
+    async fn settle(self, address: SocketAddr, permits: Rc<Permits>) {
         while let Some(reach) = self.keep_or_forget(address) {
-            if reach == Reach::Reached {
-                sleep(DIAL_INTERVAL).await;
-                continue;
-            }
-            let permit = permits.acquire().await;
+            let permit = match reach {
+                Reach::Suspected => permits.first.acquire().await,
+                Reach::NotAccepting | Reach::Unreachable => permits.repeated.acquire().await,
+                Reach::Accepting | Reach::Refusing => {
+                    sleep(DIAL_INTERVAL).await;
+                    continue;
+                }
+            };
             let started = Instant::now();
-            let dial = timeout(DIAL_TIMEOUT, TcpStream::connect(address)).await;
-            let has_responded = dial.map_or(Some(false), |dial| proves_reach(dial.err().as_ref()));
+            let found = match timeout(DIAL_TIMEOUT, TcpStream::connect(address)).await {
+                Ok(connected) => Reach::after_connect(connected.err().as_ref()),
+                Err(_) => Some(Reach::Unreachable),
+            };
             drop(permit);
-            if let Some(has_responded) = has_responded {
-                self.edit(address, |suspect| suspect.record(started, has_responded));
+            if let Some(found) = found {
+                self.edit(address, |suspect| suspect.record(started, found));
             }
             sleep_until(started + DIAL_INTERVAL).await;
         }
@@ -234,18 +270,6 @@ impl fmt::Debug for Reachability {
     }
 }
 
-/// Whether a connect that ended with `error` shows that the machine is there, or that it is not.
-/// `None` for a local error, which proves nothing.
-pub(crate) fn proves_reach(error: Option<&io::Error>) -> Option<bool> {
-    match error.map(io::Error::kind) {
-        None | Some(ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset) => Some(true),
-        Some(ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable) => {
-            Some(false)
-        }
-        Some(_) => None,
-    }
-}
-
 impl Suspect {
     fn new(now: Instant) -> Self {
         Self {
@@ -258,19 +282,16 @@ impl Suspect {
 
     fn doubt(&mut self, now: Instant) {
         self.used = now;
-        if self.reach == Reach::Reached {
+        if !self.reach.is_suspect() {
             self.reach = Reach::Suspected;
         }
     }
 
-    fn record(&mut self, started: Instant, has_responded: bool) {
+    fn record(&mut self, started: Instant, found: Reach) {
         self.dialled = started;
-        self.reach = if has_responded {
-            Reach::Reached
-        } else if self.was_heard() {
-            Reach::NotAccepting
-        } else {
-            Reach::Unreachable
+        self.reach = match found {
+            Reach::Unreachable if self.was_heard() => Reach::NotAccepting,
+            found => found,
         };
     }
 
@@ -288,7 +309,7 @@ impl Suspect {
 
     fn is_expired(&self, now: Instant) -> bool {
         match self.reach {
-            Reach::Reached => now >= self.dialled + PROOF_TIME,
+            Reach::Accepting | Reach::Refusing => now >= self.dialled + PROOF_TIME,
             _ => now >= self.used + UNUSED_TIME,
         }
     }

@@ -135,6 +135,26 @@ async fn a_chain_that_ends_works_and_the_application_sees_no_count() {
 }
 
 #[tokio::test]
+async fn a_client_cannot_fake_a_loop() {
+    let backend = Backend::with_body("app").await;
+    let [edge, inner] = [(); 2].map(|()| fresh_address());
+    let proxy = start(&[
+        site("edge", edge, &to(inner)),
+        site("inner", inner, &to(backend.address)),
+    ])
+    .await;
+    for forged in ["8", "a,a,a,a,a,a,a,a,a"] {
+        let mut client = proxy.connect().await;
+        client
+            .send(&format!(
+                "GET / HTTP/1.1\r\nhost: a\r\nx-skein-loop: {forged}\r\n\r\n"
+            ))
+            .await;
+        assert_eq!(client.response().await.text(), "app");
+    }
+}
+
+#[tokio::test]
 async fn a_tcp_loop_is_refused_at_the_first_connection() {
     for is_direct in [true, false] {
         let (edge, other) = (fresh_address(), fresh_address());

@@ -174,7 +174,7 @@ async fn waiting_gets_move_on_and_a_post_is_not_sent_twice() {
 }
 
 #[tokio::test]
-async fn a_request_to_the_only_endpoint_outlasts_its_silence() {
+async fn a_request_outlasts_the_silence_if_the_other_endpoint_refuses() {
     let (sender, mut accepted) = tokio::sync::mpsc::channel(8);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, port) = (
@@ -182,7 +182,7 @@ async fn a_request_to_the_only_endpoint_outlasts_its_silence() {
         SockRef::from(&listener).try_clone().unwrap(),
     );
     tokio::spawn(async move { sender.send(listener.accept().await.unwrap().0).await });
-    let proxy = TestProxy::start(&config("", "", &[address])).await;
+    let proxy = TestProxy::start(&with_standby(address, fresh_address(), "")).await;
     let mut client = proxy.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     let mut held = accepted.recv().await.unwrap();
@@ -197,7 +197,9 @@ async fn a_request_to_the_only_endpoint_outlasts_its_silence() {
         !reachability.unreachable().is_empty()
     })
     .await;
-    proxy.wait_for_workers().await;
+    let mut byte = [0];
+    let early = timeout(Duration::from_secs(3), client.stream.peek(&mut byte));
+    assert!(early.await.is_err(), "the request left its endpoint");
     SockRef::from(&held).detach_filter().unwrap();
     held.write_all(&ok("late")).await.unwrap();
     assert_eq!(late_response(&mut client).await.text(), "late");

@@ -3,12 +3,12 @@
 //! Other clusters do not count: a firewall may rightly drop what this node never sends.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use model::NodeName;
 use proxy_config::compiled::{CompiledConfig, Protocol, Split};
-use proxy_server::{ProxyServer, Reachability};
+use proxy_server::{ProxyServer, is_own_address};
 
 /// A node with more endpoints on other machines judges its network by a sample of this size.
 const SAMPLE_MAX: usize = 256;
@@ -41,7 +41,7 @@ impl Routed {
         for (key, is_http) in tcp_clusters(config) {
             let cluster = proxy.cluster(&key);
             for endpoint in cluster.iter().flat_map(|cluster| cluster.endpoints.iter()) {
-                if let Some(address) = Reachability::address_of(endpoint) {
+                if let Some(address) = proxy.dial_address(&key, endpoint) {
                     if endpoint.instance.iter().any(|it| it.node == *node) {
                         hosted.insert(address.ip());
                     }
@@ -54,7 +54,7 @@ impl Routed {
             }
         }
         let remote = sample(targets.keys().copied(), |address| {
-            hosted.contains(&address.ip()) || is_own(address)
+            hosted.contains(&address.ip()) || is_own_address(address)
         });
         Self { targets, remote }
     }
@@ -110,22 +110,6 @@ fn sample(
         .flat_map(|ports| (0_usize..).zip(ports));
     let ranked = BTreeSet::from_iter(ranked).into_iter().take(SAMPLE_MAX);
     ranked.map(|(_, address)| address).collect()
-}
-
-/// Whether the address is on this machine. Connecting a UDP socket sends nothing, and unlike
-/// binding it also works with `ip_nonlocal_bind`, which is common beside keepalived.
-fn is_own(address: SocketAddr) -> bool {
-    let ip = address.ip().to_canonical();
-    let source = || {
-        let any = match ip {
-            IpAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-            IpAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
-        };
-        let socket = UdpSocket::bind((any, 0))?;
-        socket.connect((ip, address.port()))?;
-        socket.local_addr()
-    };
-    ip.is_loopback() || ip.is_unspecified() || source().is_ok_and(|source| source.ip() == ip)
 }
 
 #[cfg(test)]

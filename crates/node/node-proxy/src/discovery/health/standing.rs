@@ -122,9 +122,15 @@ impl StandingMonitor {
         }
         // Gossip must not make this node dial anything that its own config does not.
         asked.retain(|address| self.routed.targets.contains_key(address));
+        let targets = &self.routed.targets;
+        let tolerates = |address| {
+            targets
+                .get(&address)
+                .is_some_and(|target| target.tolerates_dials)
+        };
         let own = Findings {
             silent: silent_machines(&self.routed.remote, &unreachable),
-            dialed: (self.witness).update(&asked, &unreachable, peers.len() + 1, now),
+            dialed: (self.witness).update(&asked, &unreachable, tolerates, peers.len() + 1, now),
             clock: clock(),
         };
         self.reports = own.reports(&peers);

@@ -15,6 +15,8 @@ use tokio::time::timeout;
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The time from a result to the next dial, in a small cell.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// The same after a success at a server that may ban clients which connect without logging in.
+const CAUTIOUS_INTERVAL: Duration = Duration::from_secs(120);
 /// Peers get no response about further addresses.
 const ADDRESSES_MAX: usize = 64;
 
@@ -37,13 +39,20 @@ impl Witness {
         &mut self,
         asked: &BTreeSet<SocketAddr>,
         unreachable: &BTreeSet<SocketAddr>,
+        tolerates_dials: impl Fn(SocketAddr) -> bool,
         nodes: usize,
         now: Instant,
     ) -> BTreeMap<SocketAddr, Verdict> {
         while let Some(Ok((address, result))) = self.in_flight.try_join_next() {
+            let is_cautious = result == Verdict::Healthy && !tolerates_dials(address);
+            let interval = if is_cautious {
+                CAUTIOUS_INTERVAL
+            } else {
+                INTERVAL
+            };
             let dial = Dial {
                 result: Some(result),
-                due: Some(now + INTERVAL * slowdown(nodes)),
+                due: Some(now + interval * slowdown(nodes)),
             };
             self.dials.insert(address, dial);
         }

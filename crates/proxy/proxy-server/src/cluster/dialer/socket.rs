@@ -52,7 +52,7 @@ pub(super) async fn connect_masked(address: SocketAddr) -> io::Result<TcpStream>
 }
 
 /// Whether a connection to `address` stays on this machine. Nothing is sent.
-pub(crate) fn is_own_address(address: SocketAddr) -> bool {
+pub fn is_own_address(address: SocketAddr) -> bool {
     let mut source = address;
     source.set_port(0);
     // With `ip_nonlocal_bind`, only the route look-up fails.

@@ -24,7 +24,7 @@ use crate::cluster::pool::service_link::ServiceLink;
 use crate::cluster::pool::{
     Connection, ConnectionScope, Endpoint, Lifetime, OpenConnection, PoolKey,
 };
-use crate::cluster::reachability::proves_reach;
+use crate::cluster::reachability::Reach;
 use crate::cluster::shared::Permit;
 use crate::net::bind::{is_exhausted, leave_descriptors};
 use crate::net::io::{Alpn, HandshakeError, Stream};
@@ -316,7 +316,9 @@ async fn await_established<T>(
         .until(|| earlier(due(), Some(slow)), &mut established)
         .await;
     match &result {
-        Ok(Err(ConnectError::Failed(error))) if proves_reach(Some(error)) == Some(false) => {
+        Ok(Err(ConnectError::Failed(error)))
+            if Reach::after_connect(Some(error)) == Some(Reach::Unreachable) =>
+        {
             suspect()
         }
         Ok(_) => {}

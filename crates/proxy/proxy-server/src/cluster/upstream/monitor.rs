@@ -87,7 +87,7 @@ impl Watched {
         reach: Option<Reach>,
         tick: usize,
     ) {
-        let is_suspect = reach.is_some_and(|reach| reach != Reach::Reached);
+        let is_suspect = reach.is_some_and(Reach::is_suspect);
         let is_unreachable = reach == Some(Reach::Unreachable);
         let is_doubted = is_suspect || self.reachability.has_unreachable_port(self.address);
         // One probe on every connection also finds those that a quick reboot has ended.
@@ -183,7 +183,7 @@ impl Upstream {
         watched.contacts.push(Rc::downgrade(contact));
     }
 
-    /// Whether another eligible endpoint of `group` is proven to be reachable. If that is unknown, it
+    /// Whether another eligible endpoint of `group` is proven to accept connections. If that is unknown, it
     /// starts to find out: this node may be the one that is cut off.
     pub(crate) fn has_alternative(&self, group: usize, silent: &Rc<Endpoint>) -> bool {
         let groups = self.groups.borrow();
@@ -193,7 +193,10 @@ impl Upstream {
             .flat_map(|group| group.indices());
         let others = eligible.filter(|index| {
             !Rc::ptr_eq(&self.endpoints[*index], silent)
-                && self.reach(*index) != Some(Reach::Unreachable)
+                && !matches!(
+                    self.reach(*index),
+                    Some(Reach::Unreachable | Reach::Refusing)
+                )
         });
         others.take(ALTERNATIVES_MAX).any(|index| {
             self.remote_address(index)
@@ -203,8 +206,7 @@ impl Upstream {
 
     /// Whether the endpoint at this index is under suspicion, or has been found unreachable.
     pub(crate) fn is_suspect(&self, endpoint: usize) -> bool {
-        self.reach(endpoint)
-            .is_some_and(|reach| reach != Reach::Reached)
+        self.reach(endpoint).is_some_and(Reach::is_suspect)
     }
 
     pub(super) fn reach(&self, endpoint: usize) -> Option<Reach> {

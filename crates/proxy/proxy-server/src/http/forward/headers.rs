@@ -3,8 +3,6 @@
 //! This takes one pass over the fields, directly into the output. The proxy's fields come last, so
 //! a client cannot remove them by listing them in `Connection`.
 
-use std::num::NonZeroU8;
-
 use http::Method;
 use http_head::{Token, TokenSet};
 use proxy_trace::Trace;
@@ -12,6 +10,7 @@ use proxy_trace::Trace;
 use super::caller_headers::CallerHeaders;
 use super::upgrade::UpgradeHandshake;
 use crate::http::request::forwarded::{X_FORWARDED_CLIENT_CERT, forwarded_for};
+use crate::http::request::hops::Hops;
 use crate::http::request::target::Target;
 use crate::protocol::fields::FieldSink;
 use crate::protocol::hop_by_hop::{HOP_BY_HOP, is_hop_by_hop, named_by_connection, wants_trailers};
@@ -51,7 +50,7 @@ pub(super) struct OutgoingHead<'a> {
     pub(super) caller: Option<&'a CallerHeaders>,
     pub(super) request_id: &'a str,
     /// Set if the request goes back to the proxy.
-    pub(super) hops: Option<NonZeroU8>,
+    pub(super) hops: Option<Hops<'a>>,
     pub(super) forwards_expect: bool,
     pub(super) upgrade: Option<&'a UpgradeHandshake<'a>>,
     /// The span whose trace headers replace those in `head`.
@@ -141,7 +140,7 @@ impl OutgoingHead<'_> {
         }
         out.add(Token::XRequestId, self.request_id.as_bytes());
         if let Some(hops) = self.hops {
-            out.add(Token::XSkeinLoop, hops.to_string().as_bytes());
+            out.add(Token::XSkeinLoop, &hops.header_value());
         }
         // Multiple fields form one list (RFC 9110, 5.3), with the nearest client last.
         if let Some(element) = self.xfcc_element {

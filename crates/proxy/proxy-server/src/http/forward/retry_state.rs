@@ -109,10 +109,12 @@ impl<'a> RetryState<'a> {
 
     /// Whether the request may go to another endpoint, although it has been sent to a silent one.
     pub(super) fn may_leave_silent(&self, upload: &UploadState) -> bool {
-        let is_repeatable = self.is_idempotent && self.policy.times > 0;
-        self.redeliveries < REDELIVERIES_MAX
-            && upload.is_replayable.get()
-            && (is_repeatable || self.asks_for_retry(AttemptFailure::Reset, upload))
+        let is_repeatable = if self.is_idempotent {
+            self.policy.times > 0 && self.redeliveries < REDELIVERIES_MAX
+        } else {
+            self.has_retries_left() && self.asks_for_retry(AttemptFailure::Reset, upload)
+        };
+        is_repeatable && upload.is_replayable.get()
     }
 
     /// Whether the policy allows a second attempt beside the next one.
@@ -299,6 +301,7 @@ impl<'a> RetryState<'a> {
                 && self.asks_for_retry(failure, upload)
         };
         let is_claimed = if failure == AttemptFailure::Silent {
+            self.resends += u32::from(!self.is_idempotent);
             upload.is_replayable.get()
         } else {
             (self.is_undelivered(failure, upload) || is_unreached()) && self.has_other_endpoint()

@@ -41,7 +41,10 @@ impl SilentWait<'_> {
         }
         // A Cluster's connection ends as a whole, whereas a Service's outlasts the outage.
         upstream.cluster.service.as_ref()?;
-        let is_new = self.started.elapsed() <= silence + SESSION_AGE;
+        let waited = self.started.elapsed();
+        let is_new = waited <= silence + SESSION_AGE;
+        // The connection may have been idle before the call.
+        let silence = silence.min(waited);
         let gives_up = if is_new {
             silence >= SILENCE_TIMEOUT || (silence >= NEW_CALL_TIMEOUT && has_alternative())
         } else {

@@ -1,10 +1,11 @@
 //! Counts how often a request has come back to the proxy, in `x-skein-loop`.
 //!
-//! Only the proxy's own listeners and the nodes of a Service get the header, so applications never
-//! see it. A client that sends it can only end its own request sooner.
+//! Each hop adds its process's random mark, as with `CDN-Loop` (RFC 8586). Only the proxy's own
+//! listeners and the nodes of a Service get the header, so neither applications nor clients learn the
+//! mark, and no client can fake a loop.
 
 use std::net::SocketAddr;
-use std::num::NonZeroU8;
+use std::sync::LazyLock;
 
 use http_head::{HeaderList, Token};
 
@@ -12,31 +13,51 @@ use crate::cluster::Upstream;
 use crate::context::Routing;
 
 /// A request that has come back this often is not forwarded again.
-const HOPS_MAX: u8 = 8;
+const HOPS_MAX: usize = 8;
 /// The start of the `Proxy-Status` that ends a loop (RFC 9209, 2.3.32).
 const LOOP_STATUS: &[u8] = b"skein; error=proxy_loop_detected";
+
+static MARK: LazyLock<String> = LazyLock::new(|| format!("{:016x}", rand::random::<u64>()));
+
+/// The marks that a forwarded request gets.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Hops<'a> {
+    received: &'a HeaderList,
+    adds_own: bool,
+}
+
+impl Hops<'_> {
+    #[cold]
+    pub(crate) fn header_value(self) -> Vec<u8> {
+        let own = self.adds_own.then(|| MARK.as_bytes());
+        Vec::from_iter(marks(self.received).chain(own)).join(&b',')
+    }
+}
 
 /// Whether a request with these headers is in a loop.
 #[inline(always)]
 pub(crate) fn is_exhausted(headers: &HeaderList) -> bool {
-    received(headers) >= HOPS_MAX
+    headers.contains_key(Token::XSkeinLoop) && own_hops(headers) >= HOPS_MAX
 }
 
-/// The count to send to the endpoint of `upstream` at `address`, if it gets one.
+/// The marks to send to the endpoint of `upstream` at `address`, if it gets any.
 #[inline(always)]
-pub(crate) fn outgoing(
-    headers: &HeaderList,
+pub(crate) fn outgoing<'a>(
+    received: &'a HeaderList,
     routing: &Routing,
     upstream: &Upstream,
     address: SocketAddr,
-) -> Option<NonZeroU8> {
-    NonZeroU8::new(if upstream.cluster.service.is_some() {
-        // The instance's node counts or removes it.
-        received(headers)
-    } else if routing.is_own_listener(upstream, address) {
-        received(headers).saturating_add(1)
+) -> Option<Hops<'a>> {
+    let is_service = upstream.cluster.service.is_some();
+    let is_sent = if is_service {
+        // The instance's node adds to them or removes them.
+        received.contains_key(Token::XSkeinLoop)
     } else {
-        0
+        routing.is_own_listener(upstream, address)
+    };
+    is_sent.then_some(Hops {
+        received,
+        adds_own: !is_service,
     })
 }
 
@@ -46,16 +67,14 @@ pub(crate) fn reports_loop(headers: &HeaderList) -> bool {
     status.is_some_and(|it| it.as_bytes().starts_with(LOOP_STATUS))
 }
 
-#[inline(always)]
-fn received(headers: &HeaderList) -> u8 {
-    if headers.contains_key(Token::XSkeinLoop) {
-        parse(headers).unwrap_or(0)
-    } else {
-        0
-    }
+#[cold]
+fn own_hops(headers: &HeaderList) -> usize {
+    marks(headers)
+        .filter(|mark| *mark == MARK.as_bytes())
+        .count()
 }
 
-#[cold]
-fn parse(headers: &HeaderList) -> Option<u8> {
-    headers.get(Token::XSkeinLoop)?.to_str().ok()?.parse().ok()
+fn marks(headers: &HeaderList) -> impl Iterator<Item = &[u8]> {
+    let values = headers.get_all(Token::XSkeinLoop);
+    values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
 }

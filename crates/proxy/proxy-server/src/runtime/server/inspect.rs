@@ -13,8 +13,7 @@ use tls::Expiry;
 use tokio::time::Instant;
 
 use super::ProxyServer;
-use crate::cluster::ClusterShared;
-use crate::cluster::{DIAL_TIMEOUT, Reachability};
+use crate::cluster::{ClusterShared, DIAL_TIMEOUT, Reachability};
 use crate::files::status::FileRoots;
 use crate::http::explain_hash_key;
 use crate::stats::access_log::output::FailingLog;
@@ -103,6 +102,14 @@ impl ProxyServer {
         let is_unreachable = index.is_some_and(|index| endpoint_set.groups.is_unreachable(index));
         let remaining = shared.connect_backoffs.remaining(address, Instant::now());
         remaining.max(is_unreachable.then_some(DIAL_TIMEOUT))
+    }
+
+    /// The address to dial for an endpoint of `cluster` (`namespace/name`), unless it has none or the
+    /// cluster may not connect to it.
+    pub fn dial_address(&self, cluster: &str, endpoint: &Endpoint) -> Option<SocketAddr> {
+        self.local_dialer
+            .for_cluster(cluster)
+            .dial_address(endpoint)
     }
 
     /// Which addresses this node can reach.
