@@ -184,7 +184,7 @@ impl Doubt {
 /// Whether the endpoint would be unhealthy here without a doubt.
 fn is_condemned(endpoint: &Opinions) -> bool {
     let own = endpoint.own.filter(|_| endpoint.is_prober);
-    own.or(endpoint.peers.majority()) == Some(Verdict::Unhealthy)
+    own.or_else(|| endpoint.peers.majority()) == Some(Verdict::Unhealthy)
 }
 
 fn doubted(endpoints: &BTreeMap<SocketAddr, Watched>) -> Vec<SocketAddr> {

@@ -141,7 +141,7 @@ impl IsolationDetector {
             && half_pass(peers.iter().filter_map(|peer| peer.clock));
         let network = is_confirmed(&mut self.network_since, is_cut_off);
         let clock = is_confirmed(&mut self.clock_since, has_wrong_clock);
-        (network.then_some(Isolation::Network)).or(clock.then_some(Isolation::Clock))
+        (network.then_some(Isolation::Network)).or_else(|| clock.then_some(Isolation::Clock))
     }
 }
 

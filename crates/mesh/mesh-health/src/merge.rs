@@ -239,7 +239,7 @@ impl Merger {
         let opinions = self.opinions(cluster, now);
         let mut recalled = self.recalled.get_mut(cluster);
         let merged = opinions.into_iter().filter_map(|endpoint| {
-            let mut verdict = endpoint.own.or(endpoint.peers.majority());
+            let mut verdict = endpoint.own.or_else(|| endpoint.peers.majority());
             if let Some(Recalled { addresses, .. }) = recalled.as_deref_mut() {
                 if verdict.is_some() {
                     addresses.remove(&endpoint.address);

@@ -96,11 +96,7 @@ impl DataPlane {
         let dns = dns::start(options, &proxy, &config, dns::from_disk(options));
         let failures = restore_failures(options, &proxy);
         if active.has_config() && options.config_gate.is_none() {
-            edition::activate(config.edition());
-            active.set_listeners(listener_statuses(proxy.resume(config).await));
-            active.log_failed_listeners();
-            let (revision, listeners) = (active.revision(), active.listeners.len());
-            tracing::info!(%revision, listeners, "serving the last-known-good config");
+            resume(&proxy, &mut active).await;
         }
         let active = watch::Sender::new(Arc::new(active));
         let keys = data_keys.clone();
@@ -170,6 +166,16 @@ fn filter_context(options: &NodeOptions, gossip_keys: &KeyRing, keys: &DataKeys)
         secrets: Some(Arc::new(keys.clone())),
         ..NodeContext::default()
     }
+}
+
+/// Serves the last-known-good config.
+async fn resume(proxy: &ProxyServer, active: &mut ActiveConfig) {
+    let config = Arc::clone(&active.compiled.config);
+    edition::activate(config.edition());
+    active.set_listeners(listener_statuses(proxy.resume(config).await));
+    active.log_failed_listeners();
+    let (revision, listeners) = (active.revision(), active.listeners.len());
+    tracing::info!(%revision, listeners, "serving the last-known-good config");
 }
 
 fn restore_failures(options: &NodeOptions, proxy: &ProxyServer) -> SavedFailures {

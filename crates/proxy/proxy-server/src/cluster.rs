@@ -30,7 +30,7 @@ pub use dialer::{ClaimGuard, LocalDialer};
 pub(crate) use endpoint_set::EndpointSet;
 pub(crate) use instance_wait::{InstanceWait, Pause};
 pub use manager::ClusterUpdates;
-pub(crate) use manager::{ClusterManager, SharedClusters, UpdateLog};
+pub(crate) use manager::{ClusterManager, SharedClusters};
 pub(crate) use outlier::counters::AttemptOutcome;
 pub(crate) use outlier::ejections::Ejections;
 pub(crate) use pool::client_session::ClientSession;

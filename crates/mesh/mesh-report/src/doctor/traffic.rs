@@ -115,11 +115,11 @@ fn judge(symptoms: &Symptoms, facts: &Facts) -> Vec<Seen> {
         let cluster = cluster.map(|it| resource_subject(&format!("Cluster/{it}")));
         let mut cause = format!("{percent} % of the requests fail");
         cause.extend(cluster.iter().map(|it| format!(", the latest at {it}")));
-        let code = open.unwrap_or(if has_flag(latest, "FF") {
-            Code::FiltersFailing
-        } else {
-            Code::RequestsFailing
-        });
+        let code = match open {
+            Some(code) => code,
+            None if has_flag(latest, "FF") => Code::FiltersFailing,
+            None => Code::RequestsFailing,
+        };
         all.push(Seen {
             code,
             remedy: if has_flag(latest, "LD") {

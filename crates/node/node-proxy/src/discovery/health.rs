@@ -133,7 +133,8 @@ impl<H: HostedHealth> HealthTask<H> {
             }
             let view =
                 all_health.update([&assignments.merger.view().clusters, self.hosted.health()]);
-            if let Some(clusters) = view.or(restored.take()) {
+            let restored = restored.take();
+            if let Some(clusters) = view.or(restored) {
                 let version = self.view.borrow().version + 1;
                 let view = Arc::new(HealthView { version, clusters });
                 self.proxy.set_health(Arc::clone(&view));

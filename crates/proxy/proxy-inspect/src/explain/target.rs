@@ -169,6 +169,14 @@ pub(super) fn explain_targets(
     targets.collect()
 }
 
+/// The limits without what their JSON form omits, so that an explanation equals its decoded copy.
+fn as_in_json(limits: Limits) -> Limits {
+    Limits {
+        defaulted: DefaultedLimits::default(),
+        ..limits
+    }
+}
+
 /// Everything about a target except its weights.
 fn explain_cluster(
     cluster: &Cluster,
@@ -227,11 +235,7 @@ fn explain_cluster(
         http2: custom_options(*http2),
         connection_keepalive: connections.keepalive.map(keepalive_times),
         idle_timeout: Some(Time(*idle_timeout)),
-        // The JSON form does not have `defaulted`.
-        limits: Some(Limits {
-            defaulted: DefaultedLimits::default(),
-            ..*limits
-        }),
+        limits: Some(as_in_json(*limits)),
         tunnels: Some(*tunnels),
         http_options: request.map(|_| *http_options),
         hash_balance_factor: *hash_balance_factor,

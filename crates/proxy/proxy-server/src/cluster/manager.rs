@@ -98,16 +98,21 @@ impl ClusterManager {
         Ok(Self { inbox, thread })
     }
 
-    /// Keeps the endpoints that `reachability` cannot reach out of service.
-    pub(crate) fn following(self, reachability: &Reachability) -> Self {
-        let (inbox, thread) = (Arc::downgrade(&self.inbox), self.thread.clone());
+    /// Starts a manager that keeps the endpoints which `reachability` cannot reach out of service.
+    pub(crate) fn follow(
+        reachability: &Reachability,
+        executor: Executor,
+    ) -> io::Result<(Self, ClusterUpdates)> {
+        let (sender, receiver) = channel::channel(UpdateLog::default());
+        let manager = Self::start(sender, executor)?;
+        let (inbox, thread) = (Arc::downgrade(&manager.inbox), manager.thread.clone());
         reachability.observe(move |unreachable| {
             if let Some(inbox) = inbox.upgrade() {
                 inbox.lock().unreachable = Some(unreachable);
                 thread.unpark();
             }
         });
-        self
+        Ok((manager, ClusterUpdates::new(receiver)))
     }
 
     /// Updates endpoint health asynchronously.

@@ -27,8 +27,7 @@ use tokio::time::Instant;
 use crate::certificates::managed::ManagedCertificates;
 use crate::certificates::{Certificates, ClusterError, ListenerAcceptors};
 use crate::cluster::{
-    ClusterCapacity, ClusterManager, ClusterShared, ClusterUpdates, LocalDialer, UpdateLog,
-    UsedServices,
+    ClusterCapacity, ClusterManager, ClusterShared, ClusterUpdates, LocalDialer, UsedServices,
 };
 use crate::context::{ActiveListener, NodeHandles, Snapshot};
 use crate::files::node::NodeFiles;
@@ -96,13 +95,18 @@ impl ProxyServer {
         let mut bound = Bound::new(options.services, count, options.data_dir.as_deref());
         bound.reserved = options.reserved;
         let (executor, data_dir) = (options.executor, options.data_dir.clone());
-        let files = NodeFiles::new(options.files_roots, data_dir, options.connections);
-        let stats = NodeStats::start(count, options.access_log, options.data_dir, executor)?;
         let local_dialer = LocalDialer::new(options.node.name.clone());
         let span_exporter = Exporter::new(options.node.name.clone());
-        let (updates_sender, updates_receiver) = watch::channel(UpdateLog::default());
-        let cluster_updates = ClusterUpdates::new(updates_receiver);
-        let (managed_certificates, connections) = (ManagedCertificates::default(), Arc::default());
+        let (cluster_manager, cluster_updates) =
+            ClusterManager::follow(local_dialer.reachability(), executor)?;
+        let handles = NodeHandles {
+            stats: NodeStats::start(count, options.access_log, options.data_dir, executor)?,
+            spans: span_exporter.queue(),
+            managed_certificates: ManagedCertificates::default(),
+            service_certificates: options.service_certificates,
+            files: NodeFiles::new(options.files_roots, data_dir, options.connections),
+            client_connections: Arc::default(),
+        };
         let liveness = WorkerLiveness::new(count);
         let (mut workers, mut runtime_metrics) = (Vec::new(), Vec::new());
         for index in 0..count {
@@ -110,14 +114,7 @@ impl ProxyServer {
             let thread = WorkerThread {
                 index,
                 connections_max: options.connections.min(CONNECTIONS_MAX).div_ceil(count),
-                node: NodeHandles {
-                    stats: stats.clone(),
-                    spans: span_exporter.queue(),
-                    managed_certificates: managed_certificates.clone(),
-                    service_certificates: options.service_certificates.clone(),
-                    files: files.clone(),
-                    client_connections: Arc::clone(&connections),
-                },
+                node: handles.clone(),
                 commands: inbox,
                 cluster_updates: cluster_updates.clone(),
                 heartbeat: liveness.heartbeat(index),
@@ -138,23 +135,22 @@ impl ProxyServer {
             workers,
             cluster_capacity: options.cluster_capacity,
             liveness,
-            cluster_manager: ClusterManager::start(updates_sender, executor)?
-                .following(local_dialer.reachability()),
+            cluster_manager,
             cluster_updates,
             local_dialer,
             used_services: UsedServices::default(),
             metrics: ProxyMetrics::new(
-                stats,
-                span_exporter.queue(),
+                handles.stats,
+                handles.spans,
                 runtime_metrics.into(),
                 certificates.clone(),
                 filters.clone(),
             ),
             certificates,
-            managed_certificates,
+            managed_certificates: handles.managed_certificates,
             filters,
-            file_roots: FileRoots::new(files.clone()),
-            files,
+            file_roots: FileRoots::new(handles.files.clone()),
+            files: handles.files,
             span_exporter,
             filter_errors: watch::Sender::default(),
             reset_key,

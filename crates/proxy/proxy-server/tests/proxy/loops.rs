@@ -57,6 +57,13 @@ async fn a_route_to_its_own_listener_ends_with_either_http_version() {
 }
 
 #[tokio::test]
+async fn retries_do_not_multiply_a_loop() {
+    let edge = fresh_address();
+    let route = format!("{{to: '{edge}', retry: {{when: [gateway-error], times: 2}}}}");
+    assert_loop(&start(&[site("edge", edge, &route)]).await).await;
+}
+
+#[tokio::test]
 async fn a_loop_ends_with_another_spelling_of_the_address() {
     let edge = fresh_address();
     let SocketAddr::V4(own) = edge else {

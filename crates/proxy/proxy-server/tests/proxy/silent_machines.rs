@@ -158,7 +158,9 @@ async fn waiting_gets_move_on_and_a_post_is_not_sent_twice() {
         for get in &mut gets {
             assert_eq!(late_response(get).await.text(), "standby GET", "{http}");
         }
-        assert_eq!(late_response(&mut post).await.status, 502, "{http}");
+        let failed = late_response(&mut post).await;
+        assert_eq!(failed.status, 502, "{http}");
+        assert!(failed.text().contains("fell silent"), "{}", failed.text());
         assert_eq!(proxy.get("/").await.text(), "standby GET");
 
         machine.come_back();

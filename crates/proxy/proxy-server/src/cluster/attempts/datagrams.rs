@@ -87,7 +87,7 @@ impl DatagramReplies {
         self.latest_stamp() > self.stamp(time)
     }
 
-    pub(super) fn has_stopped(&self, now: Instant) -> bool {
+    pub(in crate::cluster) fn has_stopped(&self, now: Instant) -> bool {
         self.missed.lock().is_some_and(|missed| {
             missed.count >= MISSED_MIN
                 && now < missed.latest + MISSED_TIME

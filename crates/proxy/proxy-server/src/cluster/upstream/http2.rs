@@ -129,12 +129,8 @@ pub(crate) async fn acquire_stream(
             return Ok(negotiate(upstream, endpoint, connecting.await?, scope));
         }
         // At the connection limit, a stream that ends also frees capacity.
-        let is_at_limit = || {
-            upstream
-                .shared
-                .connection_permit(&upstream.cluster.limits)
-                .is_none()
-        };
+        let limits = &upstream.cluster.limits;
+        let is_at_limit = || upstream.shared.connection_permit(limits).is_none();
         let pending = pool.pending_for(scope);
         let is_connecting = pool.will_have_capacity(&pending, upstream.further_streams());
         let must_wait = is_connecting || (pool.has_connection_for(scope) && is_at_limit());
@@ -146,7 +142,7 @@ pub(crate) async fn acquire_stream(
                 connect(upstream, endpoint, Reuse::Never(scope), timer, deadline).await?;
             return Ok(negotiate(upstream, endpoint, connection, scope));
         }
-        let Some(_pending) = upstream.shared.pending_permit(&upstream.cluster.limits) else {
+        let Some(_pending) = upstream.shared.pending_permit(limits) else {
             upstream.counters().pending_overflows.increment();
             return Err(ConnectError::Overflow);
         };
@@ -167,26 +163,29 @@ pub(crate) async fn acquire_stream(
             }
         };
         let waited = timer.until(due, changed_or_tick).await;
-        if is_connecting
-            && target.backoff.is_active(Instant::now())
-            && upstream.is_suspect(endpoint)
-        {
+        let has_failed = is_connecting && target.backoff.is_active(Instant::now());
+        if has_failed && upstream.is_suspect(endpoint) {
             // The connect has timed out, and another would delay this request as long again.
             return Err(ConnectError::TimedOut);
         }
         if waited.is_err() {
             let is_late = deadline.is_before(connect_deadline);
-            return Err(match (is_late, is_full) {
-                (true, _) => ConnectError::DeadlineExceeded,
-                // The request that is opening the connection determines whether the endpoint is to
-                // blame.
-                (false, false) if host.is_some() => {
-                    ConnectError::SniMismatch(ConnectError::TimedOut.into())
-                }
-                (false, false) => ConnectError::TimedOut,
-                (false, true) => ConnectError::Overflow,
-            });
+            return Err(wait_error(is_late, is_full, host.is_some()));
         }
+    }
+}
+
+/// Why a request has waited in vain for a stream.
+fn wait_error(is_late: bool, is_full: bool, has_sni: bool) -> ConnectError {
+    if is_late {
+        ConnectError::DeadlineExceeded
+    } else if is_full {
+        ConnectError::Overflow
+    } else if has_sni {
+        // The request that is opening the connection determines whether the endpoint is to blame.
+        ConnectError::SniMismatch(ConnectError::TimedOut.into())
+    } else {
+        ConnectError::TimedOut
     }
 }
 

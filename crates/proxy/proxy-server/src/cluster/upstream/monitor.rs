@@ -23,6 +23,10 @@ const SAMPLES_PER_TICK: usize = 4;
 const IDLE_TICKS: usize = 4;
 /// A connection that stays stalled renews the suspicion every this many ticks.
 const SUSPICION_TICKS: usize = 20;
+/// A longer search for another endpoint, in ticks, means that all were silent.
+const SEARCH_TICKS: u32 = 7;
+/// Machines return from a shared outage one by one, so the others get this many ticks after the first.
+const GRACE_TICKS: u32 = 30;
 /// How many other endpoints are dialled at once, to find one that works.
 const ALTERNATIVES_MAX: usize = 3;
 
@@ -44,6 +48,9 @@ struct Watched {
     was_doubted: bool,
     /// The number of ticks for which some connection has been stalled.
     stalled_ticks: usize,
+    /// The number of ticks for which connections have timed out without another endpoint, and with one.
+    ticks_without_alternative: u32,
+    ticks_with_alternative: u32,
 }
 
 impl ConnectionMonitor {
@@ -127,6 +134,7 @@ impl Watched {
     fn react_to_stalls(&mut self, endpoint: &Endpoint, contacts: &[Rc<Contact>]) {
         if !contacts.iter().any(|contact| contact.is_stalled()) {
             self.stalled_ticks = 0;
+            (self.ticks_without_alternative, self.ticks_with_alternative) = (0, 0);
             return;
         }
         if self.stalled_ticks.is_multiple_of(SUSPICION_TICKS) {
@@ -139,7 +147,7 @@ impl Watched {
     /// Closes an unreachable endpoint's idle connections, and ends the others once their clients would
     /// be better off elsewhere.
     fn evacuate(
-        &self,
+        &mut self,
         endpoint: &Rc<Endpoint>,
         contacts: &[Rc<Contact>],
         current: impl Fn(&str) -> Option<Rc<Upstream>>,
@@ -151,10 +159,18 @@ impl Watched {
             .peekable();
         // An unreachable endpoint stays eligible only if its cluster or subset has no other.
         let is_replaced = !endpoint.is_eligible() || endpoint.retired_since().is_some();
-        if timed_out.peek().is_some()
-            && is_replaced
-            && current(&self.cluster)
-                .is_some_and(|upstream| upstream.has_alternative(EndpointGroups::ALL, endpoint))
+        if timed_out.peek().is_none() {
+            return;
+        }
+        let upstream = current(&self.cluster).filter(|_| is_replaced);
+        if !upstream.is_some_and(|upstream| upstream.has_alternative(EndpointGroups::ALL, endpoint))
+        {
+            self.ticks_without_alternative += 1;
+            return;
+        }
+        self.ticks_with_alternative += 1;
+        if self.ticks_without_alternative <= SEARCH_TICKS
+            || self.ticks_with_alternative > GRACE_TICKS
         {
             timed_out.for_each(|contact| contact.abort());
         }
@@ -179,6 +195,8 @@ impl Upstream {
             contacts: Vec::new(),
             was_doubted: false,
             stalled_ticks: 0,
+            ticks_without_alternative: 0,
+            ticks_with_alternative: 0,
         });
         watched.contacts.push(Rc::downgrade(contact));
     }

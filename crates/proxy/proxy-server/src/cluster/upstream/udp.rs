@@ -101,6 +101,9 @@ impl Upstream {
             return false;
         }
         replies.note_missed(now);
+        if replies.has_stopped(now) {
+            self.endpoints[endpoint].backoff.record(false);
+        }
         self.record_failure(endpoint, AttemptOutcome::LocalFailure, || now - sent);
         true
     }

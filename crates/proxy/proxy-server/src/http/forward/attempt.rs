@@ -180,7 +180,7 @@ fn classify(
         ExchangeEnd::Retry => AttemptResult::Retry,
         ExchangeEnd::Silent => {
             request.upstream.counters().resets_sent.increment();
-            AttemptResult::Failed(AttemptFailure::Silent, ReplyReason::UpstreamClosed)
+            AttemptResult::Failed(AttemptFailure::Silent, ReplyReason::UpstreamSilent)
         }
         ExchangeEnd::Upgraded | ExchangeEnd::UpgradeDeclined => {
             AttemptResult::Aborted(ReplyReason::UpgradeDeclined)
@@ -202,9 +202,15 @@ fn classify_response_error(
         ResponseError::ConnectionClosed => {
             counters.resets_received.increment();
             let failure = if delivery.is_unsent { NotSent } else { Reset };
-            match delivery.is_reused && request.context.upload.is_resendable.get() {
-                true => Stale(failure, ReplyReason::UpstreamClosed),
-                false => Failed(failure, ReplyReason::UpstreamClosed),
+            let reason = if delivery.is_silent {
+                ReplyReason::UpstreamSilent
+            } else {
+                ReplyReason::UpstreamClosed
+            };
+            if delivery.is_reused && request.context.upload.is_resendable.get() {
+                Stale(failure, reason)
+            } else {
+                Failed(failure, reason)
             }
         }
         // The upstream is closing the connection gracefully, so another one will work.

@@ -17,6 +17,7 @@ use super::retry_policy::{
 };
 use crate::cluster::{InstanceWait, Pause, Permit, REDELIVERIES_MAX, Undelivered, Upstream};
 use crate::http::request::context::RequestContext;
+use crate::http::request::hops;
 use crate::http::request::upload_state::UploadState;
 use crate::protocol::message::ResponseHead;
 use crate::stats::flags::ResponseFlag;
@@ -210,7 +211,9 @@ impl<'a> RetryState<'a> {
         response: &ResponseHead,
         context: &RequestContext<'_>,
     ) -> bool {
-        let failure = classify_response(self.policy, response);
+        // Every hop of a loop would multiply the retries.
+        let failure = classify_response(self.policy, response)
+            .filter(|_| !hops::reports_loop(&response.headers));
         let Some((race, slot)) = self.race.clone() else {
             return failure.is_some_and(|it| self.claim_after_response(it, response, context));
         };

@@ -78,6 +78,8 @@ pub(crate) enum ReplyReason {
     UpstreamRefused,
     /// The upstream closed the connection before it responded.
     UpstreamClosed,
+    /// The upstream's machine stopped acknowledging before it responded.
+    UpstreamSilent,
     /// The upstream reset the stream before it responded.
     UpstreamReset,
     /// The upstream's response is not valid HTTP.
@@ -190,8 +192,7 @@ impl ReplyReason {
                 "the upstream has too many requests in flight (see the cluster's limits)"),
             Self::TunnelOverflow => (503, UpstreamOverflow, "connection_limit_reached",
                 "the upstream has too many open tunnels (see limits.tunnels)"),
-            Self::ConnectFailed => (503, UpstreamConnectFailure, "connection_refused",
-                "the upstream cannot be reached"),
+            Self::ConnectFailed => (503, UpstreamConnectFailure, "connection_refused", "the upstream cannot be reached"),
             Self::ConnectTimeout => (503, UpstreamConnectFailure, "connection_timeout",
                 "the upstream did not accept a connection in time (see connect_timeout)"),
             Self::NoServiceCertificate => (503, UpstreamConnectFailure, "proxy_configuration_error",
@@ -200,18 +201,17 @@ impl ReplyReason {
                 "the service port of the instance's node cannot be reached (see --service-bind)"),
             Self::NotDelivered => (503, UpstreamConnectFailure, "connection_refused",
                 "the instance is not accepting requests (see skein services)"),
-            Self::UpstreamRefused => (503, UpstreamReset, "connection_terminated",
-                "the upstream refused the request"),
+            Self::UpstreamRefused => (503, UpstreamReset, "connection_terminated", "the upstream refused the request"),
             Self::UpstreamClosed => (502, UpstreamTermination, "connection_terminated",
                 "the upstream closed the connection before it responded"),
+            Self::UpstreamSilent => (502, UpstreamTermination, "connection_read_timeout",
+                "the upstream's machine fell silent before it responded"),
             Self::UpstreamReset => (502, UpstreamReset, "connection_terminated",
                 "the upstream reset the stream before it responded"),
             Self::InvalidResponse => (502, UpstreamProtocolError, "http_protocol_error",
                 "the upstream's response is malformed"),
-            Self::ResponseHeadTooLarge => (502, UpstreamProtocolError,
-                "http_response_header_section_size",
-                "the upstream's response head is too large \
-                 (see max_response_head_size and max_response_headers)"),
+            Self::ResponseHeadTooLarge => (502, UpstreamProtocolError, "http_response_header_section_size",
+                "the upstream's response head is too large (see max_response_head_size and max_response_headers)"),
             Self::UpgradeDeclined => (502, UpstreamProtocolError, "http_upgrade_failed",
                 "the upstream declined the protocol upgrade"),
             Self::ResponseTimeout => (504, UpstreamTimeout, "http_response_timeout",

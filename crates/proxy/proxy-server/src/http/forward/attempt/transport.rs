@@ -25,6 +25,8 @@ pub(super) struct Delivery {
     pub(super) is_unsent: bool,
     /// The connection had served an earlier request.
     pub(super) is_reused: bool,
+    /// The peer had stopped acknowledging when the exchange ended.
+    pub(super) is_silent: bool,
 }
 
 /// Returns the connection to its pool afterwards if it can be reused.
@@ -66,6 +68,8 @@ pub(super) async fn over_http1<W: ResponseWriter, B: RequestBody>(
     let delivery = Delivery {
         is_unsent: connection.writer.written() == written_before,
         is_reused: connection.reused,
+        is_silent: matches!(end, ExchangeEnd::NoResponse(_))
+            && connection.contact.silence().is_some(),
     };
     let is_clean = context.upload.is_delivered.get() && connection.reader.buffer.is_empty();
     if let ExchangeEnd::Complete(UpstreamReuse::Yes { until }) = end
@@ -94,6 +98,7 @@ pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
     let mut delivery = Delivery {
         is_unsent: true,
         is_reused: slot.reused,
+        is_silent: false,
     };
     let is_connect = matches!(&request.upgrade, Some(it) if it.upgrade == Upgrade::Connect);
     if is_upgrade && !is_connect {
@@ -130,6 +135,7 @@ pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
     };
     exchange.finish();
     if let ExchangeEnd::NoResponse(error) = end {
+        delivery.is_silent = slot.contact().silence().is_some();
         exchange.retries.is_suspect |= match &request.upstream.cluster.service {
             None => slot.has_connection_failed(),
             // A node resets the stream when its connection to the instance fails.
@@ -169,6 +175,7 @@ pub(super) async fn over_tcp<W: ResponseWriter, B: RequestBody>(
     let delivery = Delivery {
         is_unsent: true,
         is_reused: false,
+        is_silent: false,
     };
     (end, delivery)
 }

@@ -22,6 +22,10 @@ const WAITED_MIN: Duration = Duration::from_secs(1);
 /// How long a suspect must respond to nothing before it is pinged.
 const QUIET_TIME: Duration = Duration::from_secs(5);
 /// Also the least time between two pings.
+/// How long after the abandoned request the first ping times out. It outlasts a long poll of 30 s, for an
+/// application that has no quicker response.
+const HANG_TIME: Duration = Duration::from_secs(40);
+/// The least timeout of a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an endpoint is not suspected again after a ping has cleared it.
 const CLEARED_TIME: Duration = Duration::from_secs(10);
@@ -55,7 +59,7 @@ pub(in crate::http::forward) fn record_abandoned(
         host: host.unwrap_or(request.target.host).to_owned(),
         caller: context.connection.caller.clone(),
     };
-    tokio::task::spawn_local(suspect.watch(watch));
+    tokio::task::spawn_local(suspect.watch(watch, waited));
 }
 
 fn position(upstream: &Upstream, endpoint: &Rc<Endpoint>) -> Option<usize> {
@@ -75,8 +79,11 @@ struct Suspect {
 
 impl Suspect {
     /// Pings the endpoint until it responds to anything, fails in another way, or is removed.
-    async fn watch(self, watch: HangWatch) {
+    async fn watch(self, watch: HangWatch, waited: Duration) {
         let responses = watch.responses();
+        let mut timeout = HANG_TIME
+            .saturating_sub(waited + QUIET_TIME)
+            .max(PING_TIMEOUT);
         let mut due = Instant::now() + QUIET_TIME;
         loop {
             sleep_until(due).await;
@@ -84,7 +91,7 @@ impl Suspect {
             if watch.responses() != responses {
                 return;
             }
-            if !self.ignores_ping().await || watch.responses() != responses {
+            if !self.ignores_ping(timeout).await || watch.responses() != responses {
                 watch.refute();
                 return sleep(CLEARED_TIME).await;
             }
@@ -92,10 +99,11 @@ impl Suspect {
                 return;
             };
             watch.confirm(&upstream, endpoint, responses);
+            timeout = PING_TIMEOUT;
         }
     }
 
-    async fn ignores_ping(&self) -> bool {
+    async fn ignores_ping(&self, timeout: Duration) -> bool {
         let Some(((upstream, endpoint), worker)) = self.locate().zip(self.worker.upgrade()) else {
             return false;
         };
@@ -106,7 +114,7 @@ impl Suspect {
             host: &self.host,
             identity: upstream.identity_for(self.caller.as_ref(), &worker.service_certificates),
         };
-        ping.times_out(PING_TIMEOUT).await
+        ping.times_out(timeout).await
     }
 
     /// The latest upstream, and the endpoint's index in it.
