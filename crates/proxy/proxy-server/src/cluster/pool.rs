@@ -54,6 +54,8 @@ pub(crate) struct Endpoint {
     pub(super) attempts: OnceCell<EndpointAttempts>,
     /// The moving average of its response times.
     pub(super) ewma: Cell<Ewma>,
+    /// When its machine was last seen not to respond. The delay of requests from before is no latency.
+    pub(super) last_stalled: Cell<Option<Instant>>,
     /// Since when it has been eligible, if it is.
     pub(super) eligible_since: Cell<Option<Instant>>,
     /// Oldest first.
@@ -285,6 +287,7 @@ impl Endpoint {
             active: Cell::new(0),
             attempts: OnceCell::new(),
             ewma: Cell::new(ewma),
+            last_stalled: Cell::new(None),
             eligible_since: Cell::new(None),
             idle: RefCell::new(Vec::new()),
             http2: Http2Pool::default(),

@@ -309,6 +309,9 @@ async fn await_established<T>(
             .filter(|_| !is_connected.get())
         {
             upstream.reachability().suspect(address);
+            upstream.endpoints[endpoint]
+                .last_stalled
+                .set(Some(Instant::now()));
         }
     };
     let slow = Instant::now() + SLOW_CONNECT;

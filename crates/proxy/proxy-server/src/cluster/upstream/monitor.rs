@@ -141,6 +141,7 @@ impl Watched {
             self.reachability.suspect(self.address);
         }
         self.stalled_ticks += 1;
+        endpoint.last_stalled.set(Some(Instant::now()));
         endpoint.close_stalled();
     }
 

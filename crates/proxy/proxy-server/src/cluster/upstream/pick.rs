@@ -210,7 +210,7 @@ impl Upstream {
     pub(crate) fn record_response(&self, endpoint: usize, status: u16, sent: Instant) {
         self.endpoints[endpoint].backoff.record(true);
         self.record_outcome(endpoint, AttemptOutcome::Status(status));
-        if self.tracks_latency() {
+        if self.tracks_latency() && self.endpoints[endpoint].last_stalled.get() < Some(sent) {
             let now = Instant::now();
             let cell = &self.endpoints[endpoint].ewma;
             let mut ewma = cell.get();
@@ -230,7 +230,8 @@ impl Upstream {
         elapsed: impl FnOnce() -> Duration,
     ) {
         self.record_outcome(endpoint, seen);
-        if self.tracks_latency() {
+        // The estimate would keep a machine out of use long after it has returned.
+        if self.tracks_latency() && !self.is_suspect(endpoint) {
             let cell = &self.endpoints[endpoint].ewma;
             let mut ewma = cell.get();
             ewma.fail(elapsed(), Instant::now().into_std());
