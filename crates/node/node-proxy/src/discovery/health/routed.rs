@@ -26,8 +26,7 @@ pub(super) struct Routed {
 pub(super) struct Target {
     /// The key of a cluster that has it.
     pub(super) cluster: Arc<str>,
-    /// Its address in that cluster, which is synthetic for an instance.
-    pub(super) endpoint: SocketAddr,
+    pub(super) is_service_port: bool,
     /// Whether it is an HTTP server or a service port. Others, such as MySQL, may ban a client that
     /// keeps connecting without logging in.
     pub(super) tolerates_dials: bool,
@@ -47,7 +46,7 @@ impl Routed {
                     }
                     targets.entry(address).or_insert_with(|| Target {
                         cluster: Arc::clone(&key),
-                        endpoint: endpoint.address,
+                        is_service_port: endpoint.instance.is_some(),
                         tolerates_dials: is_http || endpoint.instance.is_some(),
                     });
                 }

@@ -178,11 +178,13 @@ impl StandingMonitor {
         }
     }
 
-    /// Names the unreachable endpoints, except those that are already reported as unhealthy.
+    /// Names the unreachable endpoints, except those that are already reported: as unhealthy, or as a
+    /// node that is down or has a blocked port.
     fn warning(&self, view: &HealthView, now: Instant) -> Option<Warning> {
         let mut addresses = self.unreachable.iter().filter_map(|(address, since)| {
             let target = &self.routed.targets[address];
-            let is_reported = view.health(&target.cluster, target.endpoint) == Health::Unhealthy;
+            let is_reported = target.is_service_port
+                || view.health(&target.cluster, *address) == Health::Unhealthy;
             (now - *since >= WARNING_DELAY && !is_reported).then_some(address)
         });
         let named = addresses.by_ref().take(NAMED_MAX).map(ToString::to_string);
