@@ -54,7 +54,7 @@ pub(crate) struct Endpoint {
     pub(super) attempts: OnceCell<EndpointAttempts>,
     /// The moving average of its response times.
     pub(super) ewma: Cell<Ewma>,
-    /// When its machine was last seen not to respond. The delay of requests from before is no latency.
+    /// When its machine was last seen not to respond. Earlier requests do not measure its latency.
     pub(super) last_stalled: Cell<Option<Instant>>,
     /// Since when it has been eligible, if it is.
     pub(super) eligible_since: Cell<Option<Instant>>,
