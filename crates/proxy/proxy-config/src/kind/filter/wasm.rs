@@ -70,8 +70,8 @@ pub struct WasmSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub cpu_limit: Option<Time>,
-    /// The CPU limit in microseconds, from 10000 to 1000000000, which is then clamped to between 1s
-    /// and 10s. Ignored if `cpu_limit` is set.
+    /// The CPU limit in microseconds, if `cpu_limit` is not set: 10000 to 1000000000. Less than a
+    /// second counts as 1s, and more than ten seconds as 10s.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
