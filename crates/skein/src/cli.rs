@@ -5,6 +5,7 @@
 mod arguments;
 mod config;
 mod help;
+mod hints;
 mod namespace;
 #[cfg_attr(not(feature = "node"), path = "cli/without_node.rs")]
 pub(crate) mod node;
@@ -251,13 +252,16 @@ pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
 fn parse(line: &[OsString]) -> Result<(Command, Option<String>), clap::Error> {
     let mut root = tree();
     let line = arguments::move_connection_flags(&root, line);
+    if line.len() == 1 {
+        root = help::list_first_commands(root);
+    }
     let mut matches = root.try_get_matches_from_mut(&line);
     if matches.is_err()
         && let Some(line) = arguments::attach_wait_duration(&line)
     {
         matches = root.try_get_matches_from_mut(line);
     }
-    let matches = matches.map_err(|error| usage::suggest_nested_commands(error, &root, &line))?;
+    let matches = matches.map_err(|error| hints::suggest_commands(error, &root, &line))?;
     let command = Cli::from_arg_matches(&matches)?.command;
     Ok((command, namespace::warning(&matches)))
 }

@@ -9,7 +9,7 @@ use cli_base::output::{Output, Report, age};
 use mesh_report::view::{Doctor, Finding, Outcome, Problem, ViewName};
 use model::NodeName;
 
-/// Check the quorum, nodes, traffic, ports, disks, backups, clocks and certificates
+/// Check the quorum, nodes, traffic, disks, backups and certificates
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 It exits with 1 if a check fails, and with 0 if there are only warnings, as for an application that

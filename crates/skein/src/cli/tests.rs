@@ -343,6 +343,61 @@ fn a_nested_command_without_its_parent_is_pointed_out() {
 }
 
 #[test]
+fn a_guessed_command_gets_a_hint_with_real_commands() {
+    for (guess, command) in [
+        ("ls shop/", "kv list"),
+        ("list", "kv list"),
+        ("delete k", "del"),
+        ("-o text rm k", "del"),
+        ("set k v", "put"),
+        ("lease grant 5", "put --ttl"),
+        ("cluster", "status"),
+        ("kv ls", "kv list"),
+        ("kv rm k", "kv delete"),
+        ("kv set k v", "kv put"),
+    ] {
+        let text = message(guess);
+        assert!(text.contains(&format!("'skein {command}'")), "{text}");
+        assert!(!text.contains("similar"), "{text}");
+        for rest in text.split("'skein ").skip(1) {
+            let (named, _) = rest.split_once('\'').unwrap();
+            let help = parse_line(&format!("{} --help", named.replace("--ttl", "--ttl 1s")));
+            assert_eq!(help.unwrap_err().exit_code(), 0, "{named}");
+        }
+    }
+}
+
+#[test]
+fn a_hidden_command_is_never_suggested() {
+    assert!(!message("upstrem").contains("upstream"));
+}
+
+#[test]
+fn the_long_forms_of_key_commands_take_the_flags_of_the_short_ones() {
+    let root = tree();
+    let kv = root.find_subcommand("kv").unwrap();
+    for name in ["get", "put", "del", "watch"] {
+        let flags = |parent: &clap::Command| {
+            let command = parent.find_subcommand(name).unwrap();
+            Vec::from_iter(command.get_arguments().map(|it| it.get_id().clone()))
+        };
+        assert_eq!(flags(kv), flags(&root), "{name}");
+    }
+}
+
+#[test]
+fn without_arguments_only_the_first_commands_are_listed() {
+    let error = super::parse(&["skein".into()]).unwrap_err();
+    assert_eq!((error.exit_code(), error.use_stderr()), (2, true));
+    let help = error.to_string();
+    let rows = help.lines().filter_map(|row| row.strip_prefix("  "));
+    let rows = rows.filter(|row| row.starts_with(char::is_alphabetic));
+    assert_eq!(rows.count(), 12, "{help}");
+    assert!(help.lines().all(|it| it.chars().count() <= 80), "{help}");
+    assert!(help.contains("`skein --help` lists all"), "{help}");
+}
+
+#[test]
 fn the_namespace_flag_is_offered_exactly_where_it_has_an_effect() {
     let mut offered = 0;
     for (path, command) in descendants(&tree(), "skein") {

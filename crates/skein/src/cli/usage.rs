@@ -1,37 +1,10 @@
-//! Usage errors: their suggestions, and their form in text and in JSON.
+//! Usage errors, in text and in JSON.
 
 use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;
 
-use clap::error::{ContextKind, ContextValue};
 use cli_base::error::CommandError;
 use cli_base::output::{Format, Output};
-
-/// Points from `skein rollback` to `skein config rollback`, instead of to a similar spelling.
-pub(super) fn suggest_nested_commands(
-    mut error: clap::Error,
-    root: &clap::Command,
-    arguments: &[OsString],
-) -> clap::Error {
-    let name = match (error.get(ContextKind::InvalidSubcommand), arguments.get(1)) {
-        (Some(ContextValue::String(name)), Some(first)) if first == name.as_str() => name,
-        _ => return error,
-    };
-    let commands: Vec<_> = root
-        .get_subcommands()
-        .filter(|parent| parent.get_name() != "help" && parent.find_subcommand(name).is_some())
-        .map(|parent| format!("'skein {} {name}'", parent.get_name()))
-        .collect();
-    if !commands.is_empty() {
-        let tip = format!("did you mean {}?", commands.join(" or "));
-        error.remove(ContextKind::SuggestedSubcommand);
-        error.insert(
-            ContextKind::Suggested,
-            ContextValue::StyledStrs(vec![tip.into()]),
-        );
-    }
-    error
-}
 
 /// Prints help or a usage error, and returns the exit code.
 pub(super) fn report(error: &clap::Error, arguments: &[OsString]) -> ExitCode {

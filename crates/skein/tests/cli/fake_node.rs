@@ -213,7 +213,7 @@ impl Kv for Service {
         let script = self.0.lock();
         let within = |key: &Bytes| match range.range_end.is_empty() {
             true => *key == range.key,
-            false => *key >= range.key && *key < range.range_end,
+            false => *key >= range.key && (*key < range.range_end || range.range_end == "\0"),
         };
         let rows = script.keys.iter().filter(|(key, _)| within(key));
         let entry = |(key, value): (&Bytes, &Bytes)| KeyValue {

@@ -5,6 +5,7 @@
 mod changes;
 mod fake_changes;
 mod fake_node;
+mod keys;
 mod run;
 mod snapshot;
 mod terminal;

@@ -1,5 +1,6 @@
 //! `skein put`, `get` and `del`. Keys and values are arbitrary bytes.
 
+mod missing;
 mod put;
 pub(super) mod request;
 
@@ -11,7 +12,7 @@ use cli_base::client::history;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::key_value::KeyValueReport;
-use cli_base::output::{Format, Output, Report, escape};
+use cli_base::output::{Format, Output, Report};
 use control_api::change::HistoryRequest;
 use model::CONFIG_PREFIX;
 use serde::Serialize;
@@ -20,6 +21,7 @@ use store_api::etcdserverpb::{
 };
 use store_client::prefix_end;
 
+use self::missing::{Action, no_key};
 pub use self::put::Put;
 
 /// Read a key, or all keys with a prefix
@@ -106,8 +108,7 @@ impl MeshCommand for Get {
         };
         let response = session.store().range(request).await?;
         if response.kvs.is_empty() && !self.prefix {
-            let key = escape::line(self.key.as_bytes());
-            return Err(CommandError::not_found(format!("no key `{key}`")));
+            return Err(no_key(&self.key, Action::Get, session, output.format()).await);
         }
         if self.print_value_only {
             let values = response
@@ -149,8 +150,7 @@ impl MeshCommand for Del {
         };
         let response = session.store().delete_range(request).await?;
         if response.deleted == 0 && !self.prefix {
-            let key = escape::line(self.key.as_bytes());
-            return Err(CommandError::not_found(format!("no key `{key}`")));
+            return Err(no_key(&self.key, Action::Delete, session, output.format()).await);
         }
         if let Some(warning) = &warning {
             output.note(&format!("warning: {warning}"));
@@ -213,9 +213,9 @@ impl Report for DelReport {
     }
 }
 
-/// The result of `get`.
+/// The result of `get` and `kv list`.
 #[derive(Debug, Serialize)]
-struct GetReport {
+pub(super) struct GetReport {
     revision: i64,
     count: i64,
     more: bool,
@@ -234,23 +234,29 @@ enum Shape {
 
 impl GetReport {
     fn new(response: &RangeResponse, options: &Get) -> Self {
-        let entry = |kv| {
-            if options.keys_only {
-                KeyValueReport::without_value(kv)
-            } else {
-                KeyValueReport::new(kv)
-            }
+        let shape = match (options.keys_only, options.prefix) {
+            (true, _) => Shape::Key,
+            (false, true) => Shape::KeyAndValue,
+            (false, false) => Shape::Value,
+        };
+        Self::with_shape(response, shape)
+    }
+
+    pub(super) fn keys_only(response: &RangeResponse) -> Self {
+        Self::with_shape(response, Shape::Key)
+    }
+
+    fn with_shape(response: &RangeResponse, shape: Shape) -> Self {
+        let entry = match shape {
+            Shape::Key => KeyValueReport::without_value,
+            Shape::Value | Shape::KeyAndValue => KeyValueReport::new,
         };
         Self {
             revision: response.header.as_ref().map_or(0, |header| header.revision),
             count: response.count,
             more: response.more,
             rows: response.kvs.iter().map(entry).collect(),
-            shape: match (options.keys_only, options.prefix) {
-                (true, _) => Shape::Key,
-                (false, true) => Shape::KeyAndValue,
-                (false, false) => Shape::Value,
-            },
+            shape,
         }
     }
 }

@@ -31,21 +31,30 @@ pub(super) fn ranges(prefix: &[u8]) -> Result<Vec<RangeRequest>, CommandError> {
              use `skein config export` or `skein snapshot save`"
         )));
     }
-    let request = |start: &[u8], end: &[u8]| RangeRequest {
+    let whole = whole_range(prefix);
+    if !reserved.starts_with(prefix) {
+        return Ok(vec![whole]);
+    }
+    Ok(vec![
+        first_page(&whole.key, reserved),
+        whole_range(of_services),
+        first_page(&prefix_end(reserved), &whole.range_end),
+    ])
+}
+
+/// The range of all keys that start with `prefix`.
+pub(super) fn whole_range(prefix: &[u8]) -> RangeRequest {
+    let (start, end) = range(OsStr::from_bytes(prefix), true);
+    first_page(&start, &end)
+}
+
+fn first_page(start: &[u8], end: &[u8]) -> RangeRequest {
+    RangeRequest {
         key: start.to_vec().into(),
         range_end: end.to_vec().into(),
         limit: PAGE_KEYS_MIN,
         ..Default::default()
-    };
-    let (start, end) = range(OsStr::from_bytes(prefix), true);
-    Ok(match reserved.starts_with(prefix) {
-        true => vec![
-            request(&start, reserved),
-            request(of_services, &prefix_end(of_services)),
-            request(&prefix_end(reserved), &end),
-        ],
-        false => vec![request(&start, &end)],
-    })
+    }
 }
 
 /// Reads a page, and advances `request` past it.
