@@ -214,6 +214,11 @@ fn pruning_follows_owners_and_all_now_undoes_an_unconfirmed_change() {
     ];
     assert_eq!(summary(&mesh)[2..], expected);
 
+    // The log warns only where the flag overrides something.
+    mesh.try_apply(&cluster("f", 1), &["--all-now"]).ok();
+    let log = mesh.nodes[0].log();
+    assert_eq!(log.matches("to all nodes at once").count(), 2, "{log}");
+
     assert!(stored_config(&mesh).contains("\"owner\""));
     mesh.try_apply(&files, &["--take-over"]).ok();
     assert!(!stored_config(&mesh).contains("\"owner\""));

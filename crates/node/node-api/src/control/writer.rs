@@ -7,7 +7,8 @@ use control_api::{change, v1};
 use model::ConfigRevision;
 use node_base::blocking;
 use node_config::admission::{ConfigAdmission, DryRun};
-use node_config::history::{self, Access, Author, ChangeRequest, Origin};
+use node_config::history::{self, Access, Author, ChangeRequest, Delivery, Origin};
+use node_config::staging::gate;
 use prost::Message;
 use proxy_syntax::Diagnostic;
 use store_api::verdict::Proposed;
@@ -204,6 +205,7 @@ impl ConfigWriter<'_> {
             warnings: Vec::new(),
             assessed: Assessed::default(),
         };
+        let skips_stages = skips_stages(&request, &written, &image);
         let has_effect = !plan.ops.is_empty() || plan.ends_rollout.is_some();
         if let Some(assessor) = &write.assessor {
             let candidate = Candidate {
@@ -234,14 +236,15 @@ impl ConfigWriter<'_> {
         }
         let mut version = None;
         if has_effect && !write.dry_run && !written.assessed.is_refused() {
-            let id = write.id.as_ref().map(|id| ProposalId {
-                note: Some(written.to_note()),
-                ..*id
-            });
+            let id = write.id.as_ref().map(|id| with_note(id, &written));
             let committed = history::commit(server, caller, txn, &request, id, write.deadline);
             let Some(outcome) = committed.await? else {
                 return Ok(None);
             };
+            if skips_stages {
+                let (version, author) = (outcome.config_revision, &request.author);
+                tracing::warn!(%version, %author, "sent a config change to all nodes at once");
+            }
             version = Some(outcome.config_revision);
             self.complete(&mut written, &outcome, write).await;
         }
@@ -319,10 +322,23 @@ impl ConfigWriter<'_> {
             Some(version) => version.origin == Origin::Staged,
             None => matches!(
                 write.request.delivery,
-                history::Delivery::Default { rollout: true, .. }
+                Delivery::Default { rollout: true, .. }
             ),
         }
     }
+}
+
+fn with_note(id: &ProposalId, written: &Written) -> ProposalId {
+    ProposalId {
+        note: Some(written.to_note()),
+        ..*id
+    }
+}
+
+/// Whether `--all-now` overrides a roll-out or the policy. Otherwise it is an ordinary write.
+fn skips_stages(request: &ChangeRequest, written: &Written, image: &Image) -> bool {
+    request.delivery == Delivery::AllNow
+        && (written.ended_rollout.is_some() || gate::stages_by_default(image))
 }
 
 fn warning(diagnostic: Diagnostic) -> change::ConfigWarning {

@@ -29,10 +29,6 @@ pub async fn commit(
     match submitted.await {
         Ok(outcome) => {
             let succeeded = matches!(&outcome.response, CommandResponse::Txn(txn) if txn.succeeded);
-            if succeeded && request.delivery == Delivery::AllNow {
-                let (version, author) = (outcome.config_revision, &request.author);
-                tracing::warn!(%version, %author, "sent a config change to all nodes at once");
-            }
             Ok(succeeded.then_some(outcome))
         }
         Err(status) if request.base.is_some() && is_refusal(&status) => {
