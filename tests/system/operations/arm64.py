@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 # tier: long
 # area: operations compat
-# summary: The arm64 packages run the README's three nodes under qemu-user, and open data directories from x86
+# summary: The arm64 packages run the manual's three nodes under qemu-user, and open data directories from x86
 # needs: cargo micromamba ip unshare curl dpkg-deb qemu-aarch64=apt:qemu-user
 # needs: aarch64-linux-gnu-strip=apt:binutils-aarch64-linux-gnu
 # needs: /usr/aarch64-linux-gnu/lib/libgcc_s.so.1=apt:libgcc-s1-arm64-cross
@@ -45,19 +45,22 @@ def unpack(box: Sandbox, deb: str, tarball: str, image: str) -> None:
 
 def main(box: Sandbox, packages: list[str]) -> None:
     unpack(box, *packages)
-    start, write = read_steps("README.md", 2)[2:4]
+    # The page's last step stops the nodes.
+    start, *steps, _ = read_steps("docs/start/three-nodes.md", 4)
+    write = Step("skein put mesh/state alive >/dev/null && skein get mesh/state\n", "alive\n")
     on_arm64 = f"PATH={box.home}/arm64:$PATH; hash -r\n"
 
     terminal = Terminal(box, SECONDS)
-    terminal.follow([Step(f"{on_arm64}mkdir new; cd new\n"), start, write, Step(STOP)])
-    passed("the README's three nodes survive their leader on arm64")
+    terminal.follow([Step(f"{on_arm64}mkdir new; cd new\n"), start, *steps, write, Step(STOP)])
+    passed("the manual's three nodes survive their leader on arm64")
 
     # The loop that starts the nodes, and the line that selects one.
-    restart = start.commands[start.commands.index("for i in") : start.commands.index("until ")]
+    restart = start.commands[start.commands.index("for i in") : start.commands.index("timeout ")]
     terminal = Terminal(box, SECONDS)
-    terminal.follow([Step("mkdir old; cd old\n"), start, write, Step("skein snapshot save x86.skein\n"), Step(STOP)])
-    terminal.follow([Step("skein snapshot status x86.skein -o json >x86.json\n"), Step(on_arm64 + restart)])
-    terminal.follow([Step("skein get mesh/state\n", "alive\n"), Step("curl -s http://127.0.0.11:8000\n", "hello\n")])
+    terminal.follow([Step("mkdir old; cd old\n"), start, *steps, write, Step("skein snapshot save x86.skein\n")])
+    terminal.follow([Step(STOP), Step("skein snapshot status x86.skein -o json >x86.json\n"), Step(on_arm64 + restart)])
+    route = Step("curl -s http://127.0.0.21:8000/version\n", "one\n")
+    terminal.follow([Step("skein get mesh/state\n", "alive\n"), route])
     terminal.follow([Step("skein snapshot status x86.skein -o json | cmp - x86.json\n"), write, Step(STOP)])
     passed("arm64 opens the data directories and a backup from x86")
 

@@ -1,0 +1,182 @@
+#!/usr/bin/env python3
+# tier: long
+# area: operations tls
+# summary: The commands of the start pages that need several machines, as an ordinary user with sudo
+# needs: root ip unshare nsenter setpriv curl openssl etcdctl sudo=apt:sudo python:yaml
+# takes: 2m
+"""Follows each page on machines that have their own /etc and /var. Give the path of a page to follow only that one.
+
+Scripts stand in for apt, systemctl, journalctl and cloud-init. systemd.py tests the real package and unit.
+"""
+
+import shutil
+from collections.abc import Sequence
+
+import yaml
+from harness.checks import check_equal, confirm, eventually, passed
+from harness.client import request
+from harness.hosts import Host
+from harness.machines import Bridge, Machine
+from harness.manual import EXAMPLE_TOKEN, Command, Reader, code_blocks, follow_pages, prompted
+from harness.paths import ROOT
+from harness.sandbox import sandbox
+from harness.terminal import Step, Terminal, read_steps
+from harness.upstreams import Upstream
+from quick_starts import PAGES
+
+USER = "reader"
+# The overlays keep every change to these directories within the machine.
+SET_UP = f"""
+for directory in /etc /var/lib /var/backups; do
+  mkdir -p overlay$directory/upper overlay$directory/work
+  layers=$PWD/overlay$directory
+  mount -t overlay overlay -o lowerdir=$directory,upperdir=$layers/upper,workdir=$layers/work $directory
+done
+mount -t tmpfs tmpfs /run
+useradd --no-log-init --user-group {USER}
+chown {USER} .
+printf 'Defaults secure_path="%s"\\n{USER} ALL=(ALL) NOPASSWD: ALL\\n' "$PATH" >/etc/sudoers
+echo "127.0.0.1 localhost $(cat /proc/sys/kernel/hostname)" >/etc/hosts
+for n in 1 2 3; do echo 10.0.0.$n node$n.example.com; done >>/etc/hosts
+echo created
+exec sleep infinity
+"""
+STAND_INS = {
+    "apt": f"install -D -m 644 -t /etc/skein {ROOT}/packaging/node.yaml; sh {ROOT}/packaging/deb/postinst configure",
+    "journalctl": "",
+    "systemctl": """
+set -a
+SKEIN_COMMAND=node
+[ ! -e /etc/skein/skein.env ] || . /etc/skein/skein.env
+install -d -m 700 -o skein -g skein /var/lib/skein
+setpriv --reuid=skein --regid=skein --clear-groups skein $SKEIN_COMMAND --config /etc/skein/node.yaml >unit.log 2>&1 &
+""",
+}
+
+
+class Server(Machine):
+    """Runs commands as USER, who may use sudo."""
+
+    def __init__(self, bridge: Bridge, number: int, name: str = "", has_package: bool = True) -> None:
+        super().__init__(bridge, number, name)
+        holder = self.start("mounts", "unshare", "--mount", "sh", "-ec", SET_UP)
+        holder.wait_for("created")
+        self.enter += ("nsenter", f"--target={holder.pid}", "--mount", "--wd")
+        if has_package:
+            self.run("apt", "install", "skein")
+        self.enter += ("setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups")
+
+
+def wait_until_synced(host: Host, count: int, *command: str) -> None:
+    def states() -> list[str]:
+        return [it["state"] for it in yaml.safe_load(host.run(*command, "skein", "status", "-o", "yaml"))["nodes"]]
+
+    eventually(f"{count} nodes are SYNCED", lambda: states() == ["SYNCED"] * count)
+
+
+def check_served(machines: Sequence[Machine], text: str, **options: str) -> None:
+    for machine in machines:
+        check_equal(f"the response of {machine.name}", request(f"http://{machine.address}:8080/", **options).text, text)
+
+
+def deployment(bridge: Bridge) -> None:
+    *steps, [move_aside], systemd = map(prompted, code_blocks("start/deployment.md", {}))
+    nodes, laptop = [Server(bridge, it) for it in (1, 2, 3, 9)], Server(bridge, 100, "laptop", has_package=False)
+    bridge.box.ip(f"address add 10.0.0.7/24 dev {Bridge.DEVICE}")
+    Upstream("shop", "10.0.0.7", 3000)
+    reader = Reader([*nodes, laptop])
+    for step in steps:
+        reader.follow(step)
+    wait_until_synced(laptop, 4)
+    check_served(nodes, "shop")
+    check_equal("the application's key", laptop.skein("get", "shop/workers").strip(), "4")
+
+    reader.stop_nodes()
+    reader.follow(Command(it.name, move_aside.step) for it in nodes)
+    reader.follow([*systemd, *(Command("m3", it.step) for it in systemd if it.machine == "m2")])
+    wait_until_synced(nodes[2], 3, "sudo")
+    confirm(nodes[2].attempt("sudo", "skein", "get", "shop/workers").returncode == 4, "the units form a new mesh")
+
+
+def manual_setup(bridge: Bridge) -> None:
+    certificates, install, config, start, status, authentication = code_blocks("start/manual-setup.md", {})
+    laptop = Server(bridge, 100, "laptop", has_package=False)
+    workstation = Terminal(laptop)
+    workstation.follow([Step(certificates)])
+    for number in (1, 2, 3):
+        machine, name = Server(bridge, number, has_package=False), f"node{number}"
+        for file in ("gossip.key", "peer-ca.crt", "client-ca.crt", f"{name}.crt", f"{name}.key"):
+            shutil.copy(laptop.home / file, machine.home)
+        shell = Terminal(machine)
+        shell.follow([Step(install.replace("node1", name))])
+        lines = (it if it.startswith("join:") else it.replace("node1", name) for it in config.splitlines(keepends=True))
+        machine.run("sudo", "tee", "/etc/skein/node.yaml", stdin="".join(lines))
+        shell.follow([Step(start)])
+    workstation.follow([Step(f"{{\n{status}}} | grep -c SYNCED\n", "3\n"), Step(status), Step(authentication)])
+    workstation.run_once(Step("skein auth status | grep -o enabled\n", "enabled\n"))
+
+
+def provisioning(bridge: Bridge) -> None:
+    provision, user_data, log_in = code_blocks("start/provisioning.md", {})
+    laptop = Server(bridge, 100, "laptop", has_package=False)
+    workstation = Terminal(laptop)
+    workstation.follow([Step(provision)])
+    config = yaml.safe_load(user_data.replace(EXAMPLE_TOKEN, laptop.run("cat", "secrets/server.token").strip()))
+    for number in (1, 2, 3):
+        machine = Server(bridge, number)
+        for file in config["write_files"]:
+            machine.run("sudo", "install", "-m", file["permissions"], "/dev/stdin", file["path"], stdin=file["content"])
+        for command in config["runcmd"]:
+            machine.run("sudo", "sh", "-c", command)
+    wait_until_synced(machine, 3, "sudo")
+    workstation.follow([Step(log_in)])
+
+
+def serve(bridge: Bridge) -> None:
+    *site, init = read_steps("docs/start/serve.md", 0)
+    machines = [Server(bridge, it, has_package=False) for it in (1, 2, 3)]
+    first = machines[0]
+    first.environment["EDITOR"] = "sed -i s/3000/3001/"
+    for machine in machines:
+        for name, port in (("edited", 3001), ("blog", 4000)):
+            (machine.home / name).mkdir()
+            machine.write(f"{name}/index.html", name)
+            machine.start(name, "python3", "-um", "http.server", port, "--directory", name).wait_for("Serving")
+    reader = Reader(machines)
+    reader.shells["m1"].follow(site)
+    reader.shells["m1"].interrupt()
+    reader.follow([Command("m1", init)])
+    reader.nodes["m1"].wait_for("skein join skein1_")
+    [join] = [it.strip() for it in reader.nodes["m1"].output().splitlines() if "skein join skein1_" in it]
+    reader.follow(Command(it, Step(f"{join}\n")) for it in ("m2", "m3"))
+    wait_until_synced(first, 3)
+    check_served(machines, "edited")
+    check_served(machines, "blog", host="blog.example.com")
+
+
+def beside_the_demo(bridge: Bridge) -> None:
+    """quick_starts.py follows this page too, but on a machine that runs nothing else."""
+    bridge.box.start("demo", "skein", "demo").wait_for("Dashboard")
+    page = "docs/start/three-nodes.md"
+    Terminal(bridge.box).follow(read_steps(page, PAGES[page]))
+
+
+GUIDES = {
+    "docs/start/deployment.md": deployment,
+    "docs/start/manual-setup.md": manual_setup,
+    "docs/start/provisioning.md": provisioning,
+    "docs/start/serve.md": serve,
+    "docs/start/three-nodes.md": beside_the_demo,
+}
+
+
+def follow(page: str) -> None:
+    with sandbox(isolated=True) as box:
+        for name, script in STAND_INS.items():
+            box.write(f"bin/{name}", f"#!/bin/sh -e\n{script}\n").chmod(0o755)
+        GUIDES[page](Bridge(box, "10.0.0"))
+        passed(f"the commands of {page} work")
+
+
+if __name__ == "__main__":
+    follow_pages(list(GUIDES), follow, at_once=1)
