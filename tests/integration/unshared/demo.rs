@@ -2,6 +2,8 @@
 //!
 //! `packaging/check` runs the demo without `--services`, from the installed package.
 
+mod terminal;
+
 use crate::harness::{run_alone, skein};
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use cli_base::client::options::Options;
@@ -16,7 +17,7 @@ use store_client::{Client, ClientOptions};
 
 use super::layout::Layout;
 use super::process::{self, Process};
-use super::writer;
+use super::{keys, writer};
 
 /// Timeout of one request to the mesh; long enough for a leader election.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,6 +28,8 @@ pub(crate) struct Deployment {
     exe: PathBuf,
     nodes: Vec<Option<Process>>,
     upstreams: Vec<Option<Process>>,
+    /// `skein ui`, which runs only on a terminal.
+    dashboard: Option<Process>,
     /// A session that fails over between all nodes.
     mesh: Session,
     /// One session per node.
@@ -59,6 +62,7 @@ impl Deployment {
             exe,
             nodes,
             upstreams,
+            dashboard: None,
             mesh,
             per_node: each,
         })
@@ -93,6 +97,34 @@ impl Deployment {
         self.write_manifest()
     }
 
+    /// Starts `skein ui` for all nodes, and returns its URL. That has a token, so it must not be
+    /// written to a file.
+    pub(crate) async fn start_dashboard(&mut self) -> Result<String, CommandError> {
+        let (mut command, log) = (self.command(), self.layout.dir.join("ui.log"));
+        command.args(["ui", "--no-open", "--edit"]);
+        let dashboard = self.dashboard.insert(Process::start_piped(command, &log)?);
+        dashboard.first_line().await.ok_or_else(|| {
+            let log = std::fs::read_to_string(&log).unwrap_or_default();
+            let cause = log.lines().last().unwrap_or_default();
+            CommandError::failed(format!("failed to start the dashboard: {cause}"))
+        })
+    }
+
+    /// Whether `skein ui` is running.
+    pub(crate) fn has_dashboard(&mut self) -> bool {
+        (self.dashboard.as_mut()).is_some_and(|process| process.exit_status().is_none())
+    }
+
+    /// If the process of `node` has exited, forgets it and returns its status.
+    pub(crate) fn reap_node(&mut self, node: usize) -> Result<Option<ExitStatus>, CommandError> {
+        let status = self.nodes[node].as_mut().and_then(Process::exit_status);
+        if status.is_some() {
+            self.nodes[node] = None;
+            self.write_manifest()?;
+        }
+        Ok(status)
+    }
+
     /// Sends SIGKILL to one node.
     pub(crate) async fn kill_node(&mut self, node: usize) -> Result<(), CommandError> {
         if let Some(process) = &mut self.nodes[node] {
@@ -111,8 +143,11 @@ impl Deployment {
         self.write_manifest()
     }
 
-    /// Stops all running processes, nodes first.
+    /// Stops all running processes, each before those that it connects to.
     pub(crate) async fn stop(self) -> Result<(), CommandError> {
+        if let Some(dashboard) = self.dashboard {
+            dashboard.stop().await?;
+        }
         let nodes = self.nodes.into_iter().flatten().map(Process::stop);
         for stopped in futures_util::future::join_all(nodes).await {
             stopped?;
@@ -280,9 +315,10 @@ impl Deployment {
 
     /// Deletes the keys of an earlier run in the same directory, which could mask a lost write.
     pub(crate) async fn delete_writes(&self) -> Result<(), CommandError> {
+        let RangeRequest { key, range_end, .. } = writer::all_keys();
         let request = DeleteRangeRequest {
-            key: writer::PREFIX.into(),
-            range_end: prefix_end(writer::PREFIX),
+            key,
+            range_end,
             ..DeleteRangeRequest::default()
         };
         self.mesh.store().delete_range(request).await?;
@@ -297,11 +333,9 @@ impl Deployment {
         let mut missing = Vec::new();
         for session in &self.per_node {
             let request = RangeRequest {
-                key: writer::PREFIX.into(),
-                range_end: prefix_end(writer::PREFIX),
                 serializable: true,
                 keys_only: true,
-                ..RangeRequest::default()
+                ..writer::all_keys()
             };
             let found = session.store().range(request).await?;
             let found: std::collections::HashSet<_> =
@@ -315,9 +349,10 @@ impl Deployment {
         Ok(missing)
     }
 
-    /// Applies the quickstart example.
+    /// Applies the quickstart example, and the policy of the sample keys.
     pub(crate) async fn apply_quickstart(&self) -> Result<(), CommandError> {
-        self.apply(&self.layout.quickstart()).await
+        let text = format!("{}---\n{}", self.layout.quickstart(), keys::POLICY);
+        self.apply(&text).await
     }
 
     /// Splits the traffic between the two upstreams' clusters.
@@ -347,7 +382,7 @@ impl Deployment {
 
     /// A client command for this mesh, whatever the user's environment names.
     fn command(&self) -> tokio::process::Command {
-        let endpoints = format!("http://{}", self.layout.endpoints().join(",http://"));
+        let endpoints = self.layout.endpoint_urls();
         let mut command = tokio::process::Command::new(&self.exe);
         command.env_clear().env("SKEIN_ENDPOINTS", endpoints);
         command
@@ -374,7 +409,8 @@ const HOST: &str = "kind: VirtualHost\nname: shop\nlisteners: [web]\ndomains: [\
 /// The retry policy of every route in the smoke test.
 const RETRY: &str = "    retry: { when: [connect-failure, reset], times: 2 }\n";
 
-fn session(endpoints: Vec<String>) -> Result<Session, CommandError> {
+/// A session without credentials, whatever the user's environment names.
+pub(crate) fn session(endpoints: Vec<String>) -> Result<Session, CommandError> {
     Session::open(&Options {
         cacert: None,
         cert: None,
@@ -405,16 +441,8 @@ fn is_unhealthy(explanation: &Value, address: &str) -> bool {
     }
 }
 
-/// The first key after all keys with `prefix`, which must not end in 0xff.
-fn prefix_end(prefix: &str) -> bytes::Bytes {
-    let mut end = prefix.as_bytes().to_vec();
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    end.into()
-}
-
-fn write(path: &Path, text: &str) -> Result<(), CommandError> {
+/// Writes a file in the demo's directory.
+pub(crate) fn write(path: &Path, text: &str) -> Result<(), CommandError> {
     std::fs::write(path, text).map_err(|error| write_error(path, &error))
 }
 

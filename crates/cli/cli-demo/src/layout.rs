@@ -254,6 +254,12 @@ impl Layout {
             .map(|node| node.client.to_string())
             .collect()
     }
+
+    /// The value for `SKEIN_ENDPOINTS`. With the scheme, commands do not use the credentials of the
+    /// user's current login.
+    pub(crate) fn endpoint_urls(&self) -> String {
+        format!("http://{}", self.endpoints().join(",http://"))
+    }
 }
 
 fn manifest_path(dir: &Path) -> PathBuf {

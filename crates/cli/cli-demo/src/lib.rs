@@ -19,10 +19,13 @@ use deployment::Deployment;
 use layout::Layout;
 use ports::Ports;
 use services::ServicesDemo;
+use visitors::Visitors;
 
 mod bad_change;
 mod deployment;
+mod keys;
 mod layout;
+mod live;
 mod ports;
 mod process;
 mod screen;
@@ -41,7 +44,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  skein demo                   # follow the instructions; Ctrl-C stops and removes everything
+  skein demo                   # k kills the leader, r brings it back, q quits and cleans up
   skein demo --dir /tmp/mesh   # keep the data, logs and demo.json
   skein demo --services        # a shop of four services, with mutual TLS and a policy
   skein demo --smoke           # run and check a failure scenario unattended")]
@@ -151,9 +154,14 @@ async fn run_scenario(
     wait_until(deployment, started, async |stage| stage.is_formed().await).await?;
     deployment.apply_quickstart().await?;
     wait_until(deployment, started, async |stage| stage.is_synced(3).await).await?;
-    let (layout, pids) = (deployment.layout(), deployment.pids());
-    let _visitors = visitors::start(layout);
-    let welcome = screen::welcome(layout, &pids, &bad_changes, started.elapsed());
+    keys::seed(&deployment.client()?).await?;
+    if live::terminal::is_available() {
+        screen::write_files(deployment.layout(), &bad_changes)?;
+        return live::run(deployment).await;
+    }
+    let _visitors = Visitors::start(deployment.layout());
+    let leader = deployment.leader().await?;
+    let welcome = screen::welcome(deployment, leader, &bad_changes, started.elapsed());
     output.raw(welcome.as_bytes())?;
     // The user takes over from here. Nodes that they kill are not restarted.
     std::future::pending().await

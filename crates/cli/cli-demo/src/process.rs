@@ -1,4 +1,4 @@
-//! The demo's child processes: nodes, upstreams and services.
+//! The demo's child processes: nodes, upstreams, services and the dashboard.
 //!
 //! Children exit with the demo, however it exits. No other process is ever signalled.
 
@@ -12,6 +12,7 @@ use std::time::Duration;
 use cli_base::error::{CommandError, DiagnosticLine};
 use cli_base::parent::PARENT_VARIABLE;
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
 use super::layout::{NodeLayout, UpstreamLayout};
@@ -39,23 +40,27 @@ pub(crate) fn start_upstream(exe: &Path, upstream: &UpstreamLayout) -> std::io::
     let mut command = Command::new(exe);
     command.args(["upstream", "--name", &upstream.name, "--listen"]);
     command.arg(upstream.address.to_string());
-    Process::start(command, Stdio::null())
+    Process::start(command, Stdio::null(), Stdio::null())
 }
 
 impl Process {
     /// Starts `command`, appending its standard error to `log`.
     pub(crate) fn start_logged(command: Command, log: &Path) -> std::io::Result<Self> {
-        let log = File::options().create(true).append(true).open(log)?;
-        Self::start(command, log)
+        Self::start(command, Stdio::null(), open_log(log)?)
     }
 
-    fn start(mut command: Command, log: impl Into<Stdio>) -> std::io::Result<Self> {
+    /// Like [`Process::start_logged`], and keeps its standard output for [`Process::first_line`].
+    pub(crate) fn start_piped(command: Command, log: &Path) -> std::io::Result<Self> {
+        Self::start(command, Stdio::piped(), open_log(log)?)
+    }
+
+    fn start(mut command: Command, stdout: Stdio, log: Stdio) -> std::io::Result<Self> {
         let child = command
             .env(PARENT_VARIABLE, std::process::id().to_string())
             // Keep Ctrl-C away from the children, so that the demo can stop them in order.
             .process_group(0)
             .stdin(Stdio::null())
-            .stdout(Stdio::null())
+            .stdout(stdout)
             .stderr(log)
             .kill_on_drop(true)
             .spawn()?;
@@ -63,6 +68,12 @@ impl Process {
             .id()
             .ok_or_else(|| std::io::Error::other("the process exited immediately"))?;
         Ok(Self { child, pid })
+    }
+
+    /// Waits for the first line of standard output. Returns `None` if the process exits first.
+    pub(crate) async fn first_line(&mut self) -> Option<String> {
+        let stdout = BufReader::new(self.child.stdout.as_mut()?);
+        stdout.lines().next_line().await.ok()?
     }
 
     /// The process id.
@@ -105,6 +116,10 @@ impl Process {
             Err(_) => self.kill().await,
         }
     }
+}
+
+fn open_log(path: &Path) -> std::io::Result<Stdio> {
+    Ok(File::options().create(true).append(true).open(path)?.into())
 }
 
 /// Writes a file that passes a secret to a child.

@@ -1,96 +1,131 @@
-//! The screen shown when the demo is ready. Every command on it can be pasted into a shell.
+//! The instructions shown when the demo is ready. Every command in them can be pasted into a shell.
 
 use std::fmt::Write;
+use std::path::Path;
 use std::time::Duration;
 
+use cli_base::error::CommandError;
+
 use super::bad_change::BadChanges;
+use super::deployment::{Deployment, write};
 use super::layout::Layout;
 
-/// The welcome screen.
+/// The file that points a shell at the demo.
+pub(crate) const ENVIRONMENT_FILE: &str = "env.sh";
+/// The file with the commands that the live screen has no space for.
+pub(crate) const TOUR_FILE: &str = "more.txt";
+/// Commands for the sample keys, each with its comment.
+pub(crate) const KEY_COMMANDS: [(&str, &str); 3] = [
+    ("skein put shop/banner 'Free shipping'", "write a key"),
+    ("skein get shop/banner", "read it, even after a kill"),
+    ("skein kv history shop/banner", "see its earlier values"),
+];
+
+/// The text that is printed once, without a terminal.
 pub(crate) fn welcome(
-    layout: &Layout,
-    pids: &[Option<u32>],
+    deployment: &Deployment,
+    leader: usize,
     bad_changes: &BadChanges,
     elapsed: Duration,
 ) -> String {
-    let skein = std::env::current_exe()
-        .map_or_else(|_| "skein".to_owned(), |path| path.display().to_string());
-    // With the scheme, commands do not use the credentials of the user's current login.
-    let endpoints = format!("http://{}", layout.endpoints().join(",http://"));
-    let dir = layout.dir.display();
-    let web = layout.web(0);
-    let mut text = format!(
-        "\nDashboard: http://{}/ui\n\nA three-node mesh is ready ({:.1} s), and has some traffic.\n\n",
-        layout.nodes[0].admin,
-        elapsed.as_secs_f64()
-    );
-    let mut line = |args: std::fmt::Arguments<'_>| {
-        // Writing to a String cannot fail.
-        let _ = text.write_fmt(args);
-        text.push('\n');
-    };
-    line(format_args!(
-        "  node  proxy                    admin                          store"
-    ));
+    let layout = deployment.layout();
+    let (mut nodes, mut keys) = (String::new(), String::new());
+    // Writing to a String cannot fail.
     for (index, node) in layout.nodes.iter().enumerate() {
-        let traffic = format!("http://{}", layout.web(index));
+        let proxy = format!("http://{}", layout.web(index));
         let admin = format!("http://{}", node.admin);
-        line(format_args!(
-            "  {:<5} {traffic:<24} {admin:<30} {}",
-            node.name, node.client
-        ));
+        let (name, store) = (&node.name, node.client);
+        let _ = writeln!(nodes, "  {name:<5} {proxy:<24} {admin:<30} {store}");
     }
-    line(format_args!("\nTry this in another terminal:\n"));
-    line(format_args!("  export SKEIN_ENDPOINTS={endpoints}"));
-    line(format_args!("  alias skein={skein}\n"));
-    line(format_args!(
-        "  curl {web}                 # prints the upstream's name"
-    ));
-    line(format_args!("  skein status"));
-    line(format_args!("  skein top"));
-    line(format_args!("  skein explain http://{web}/"));
-    line(format_args!("\n{}", rollout_hint(bad_changes)));
-    line(format_args!("\n{}", rate_limit_hint(layout)));
-    line(format_args!(
-        "\n  # shift most traffic to green on all three nodes, without a restart"
-    ));
-    line(format_args!(
-        "  sed 's/blue: [0-9]*, green: [0-9]*/blue: 10, green: 90/' {} | skein apply -f - --wait",
-        layout.config.display()
-    ));
-    line(format_args!(
-        "\n  # kill a node, check that the others keep serving, then restart it"
-    ));
-    // The first node serves the dashboard.
-    let pid = pids.last().copied().flatten().unwrap_or_default();
-    line(format_args!("  kill -9 {pid}; sleep 5; skein status"));
-    line(format_args!(
-        "  skein node --config {}",
-        layout.nodes[layout.nodes.len() - 1].bootstrap.display()
-    ));
-    line(format_args!(
-        "\nPress Ctrl-C to stop everything except nodes that you started yourself.\nAddresses \
-         and process ids: {dir}/demo.json"
-    ));
-    text
-}
-
-fn rate_limit_hint(layout: &Layout) -> String {
-    let nodes = (0..layout.nodes.len()).map(|node| layout.web(node).to_string());
+    for (command, comment) in KEY_COMMANDS {
+        let _ = writeln!(keys, "  {command:<40} # {comment}");
+    }
+    // The dashboard and the suggested request must survive the suggested kill.
+    let follower = usize::from(leader == 0);
     format!(
-        "  # exceed a rate limit of 5 requests a minute, which the three nodes share\n  \
-         for i in 1 2 3; do for node in {}; do curl $node/limited; done; done",
-        nodes.collect::<Vec<_>>().join(" ")
+        "
+Dashboard: http://{admin}/ui
+
+A three-node mesh is ready ({seconds:.1} s), and has some traffic.
+
+  node  proxy                    admin                          store
+{nodes}
+Try this in another terminal:
+
+{environment}
+{keys}  skein ui --edit                          # the dashboard, with the keys
+
+  curl {web:<35} # prints the upstream's name
+{tour}
+  # kill the leader, check that the others keep serving, then restart it
+  kill -9 {pid}; sleep 5; skein status; skein get shop/banner
+  skein node --config {bootstrap}
+
+Press Ctrl-C to stop everything except nodes that you started yourself.
+Addresses and process ids: {manifest}
+",
+        admin = layout.nodes[follower].admin,
+        seconds = elapsed.as_secs_f64(),
+        environment = environment(layout, "  "),
+        web = layout.web(follower),
+        tour = tour(layout, bad_changes),
+        pid = deployment.pids()[leader].unwrap_or_default(),
+        bootstrap = shell_word(&layout.nodes[leader].bootstrap),
+        manifest = layout.manifest_path().display(),
     )
 }
 
-fn rollout_hint(bad_changes: &BadChanges) -> String {
+/// Writes the files that the live screen refers to.
+pub(crate) fn write_files(layout: &Layout, bad_changes: &BadChanges) -> Result<(), CommandError> {
+    write(&layout.dir.join(ENVIRONMENT_FILE), &environment(layout, ""))?;
+    write(&layout.dir.join(TOUR_FILE), &tour(layout, bad_changes))
+}
+
+/// Quotes `path` for a shell, if it needs that.
+pub(crate) fn shell_word(path: &Path) -> String {
+    let text = path.display().to_string();
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
+    if text.chars().all(is_plain) {
+        text
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
+fn environment(layout: &Layout, indent: &str) -> String {
+    let skein = std::env::current_exe().unwrap_or_else(|_| "skein".into());
     format!(
-        "  # see which of the recent requests a mistyped route would fail\n  \
-         skein apply -f {} --dry-run\n\n  \
-         # send all traffic to a dead cluster: the change stops at one node, and reverts\n  \
-         skein apply -f {} --rollout -m 'Move the shop to checkout'\n  skein config history",
-        bad_changes.typo.display(),
-        bad_changes.dead_cluster.display()
+        "{indent}export SKEIN_ENDPOINTS={}\n{indent}alias skein={}\n",
+        layout.endpoint_urls(),
+        // The shell parses an alias again when it is used.
+        shell_word(Path::new(&shell_word(&skein)))
+    )
+}
+
+fn tour(layout: &Layout, bad_changes: &BadChanges) -> String {
+    let nodes = (0..layout.nodes.len()).map(|node| layout.web(node).to_string());
+    format!(
+        "  skein status
+  skein top
+  skein explain http://{web}/
+
+  # see which of the recent requests a mistyped route would fail
+  skein apply -f {typo} --dry-run
+
+  # send all traffic to a dead cluster: the change stops at one node, and reverts
+  skein apply -f {dead_cluster} --rollout -m 'Move the shop to checkout'
+  skein config history
+
+  # exceed a rate limit of 5 requests a minute, which the three nodes share
+  for i in 1 2 3; do for node in {nodes}; do curl $node/limited; done; done
+
+  # shift most traffic to green on all three nodes, without a restart
+  sed 's/blue: [0-9]*, green: [0-9]*/blue: 10, green: 90/' {config} | skein apply -f - --wait
+",
+        web = layout.web(0),
+        typo = shell_word(&bad_changes.typo),
+        dead_cluster = shell_word(&bad_changes.dead_cluster),
+        nodes = nodes.collect::<Vec<_>>().join(" "),
+        config = shell_word(&layout.config),
     )
 }

@@ -13,7 +13,7 @@ use super::bad_change::BadChanges;
 use super::deployment::Deployment;
 use super::steps::{STEP_TIMEOUT, Steps};
 use super::traffic::{Traffic, body_of, status_of};
-use super::writer::Writer;
+use super::writer::{Mode, Writer};
 
 /// Responses required from each node before a step passes.
 const RESPONSES_MIN: u64 = 40;
@@ -45,7 +45,7 @@ pub(crate) async fn run(
 
     let traffic = Traffic::start(&deployment.web_addresses());
     deployment.delete_writes().await?;
-    let writes = Writer::start(deployment.client()?);
+    let writes = Writer::start(deployment.client()?, Mode::Brief);
     steps
         .until("traffic flows through all three nodes", async || {
             (0..3).all(|node| traffic.tally(node).succeeded >= RESPONSES_MIN)
@@ -171,12 +171,12 @@ async fn lose_leader(
     let name = deployment.layout().nodes[leader].name.clone();
     traffic.expect(leader, false);
     deployment.kill_node(leader).await?;
-    let acknowledged = writes.acknowledged();
+    let acknowledged = writes.counts().acknowledged;
     steps.note(&format!("kill -9 of the leader, {name}"));
     steps
         .until("writes resume after the leader is killed", async || {
             // The old leader may have acknowledged the write that was in flight.
-            writes.acknowledged() >= acknowledged + 2
+            writes.counts().acknowledged >= acknowledged + 2
         })
         .await?;
     deployment.apply_split(50, 50).await?;
@@ -234,7 +234,7 @@ async fn check_totals(
         "{} requests served, none failed",
         traffic.succeeded()
     ));
-    let acknowledged = writes.stop().await;
+    let acknowledged = writes.stop();
     let last = acknowledged.len();
     let mut missing = Vec::new();
     steps
