@@ -1,4 +1,4 @@
-//! Records the certificates that this node presents when they are replaced, near their expiry or
+//! Records the certificates that this node presents when they are renewed, near their expiry or
 //! expired, and the outcomes of orders for managed certificates.
 
 use std::collections::BTreeMap;
@@ -74,9 +74,12 @@ fn changes(known: &mut Known, certificates: &[CertificateUse], now: u64) -> Vec<
         let (previous, expiry) = (before.get(subject), date(state.not_after));
         let message = match state.severity {
             _ if previous == Some(state) => return None,
-            Severity::Info => previous.map(|_| format!("was replaced; valid until {expiry}"))?,
-            Severity::Warning => format!("expires on {expiry}"),
-            Severity::Error => format!("expired on {expiry}"),
+            Severity::Info if previous?.not_after < state.not_after => {
+                format!("certificate renewed; valid until {expiry}")
+            }
+            Severity::Info => format!("certificate changed; valid until {expiry}"),
+            Severity::Warning => format!("certificate expires on {expiry}"),
+            Severity::Error => format!("certificate expired on {expiry}"),
         };
         let event = Event::new(EventKind::Certificate, subject, message);
         Some(event.with_severity(state.severity).unique())
@@ -105,5 +108,23 @@ mod tests {
         assert_eq!(step(1_000, 960), []);
         assert_eq!(step(1_000, 1_001), [Severity::Error]);
         assert_eq!(step(9_000, 1_002), [Severity::Info]);
+    }
+
+    #[test]
+    fn only_a_later_expiry_is_a_renewal() {
+        let mut known = Known::new();
+        let mut step = |not_after| {
+            let certificate = CertificateUse {
+                warn_after: not_after,
+                not_after,
+                ..CertificateUse::default()
+            };
+            changes(&mut known, &[certificate], 0)
+                .pop()
+                .map(|event| event.message)
+        };
+        assert_eq!(step(1_000), None);
+        assert!(step(9_000).unwrap().starts_with("certificate renewed;"));
+        assert!(step(5_000).unwrap().starts_with("certificate changed;"));
     }
 }
