@@ -70,6 +70,10 @@ fn keys_are_shown_only_with_permission_to_read_them() {
     let viewer = mesh.login("viewer");
     let mut ui = Ui::start(&viewer, &[]);
     assert!(ui.get("").body.contains("other/"));
+    check_the_keys_of_skein(&ui);
+    let other = ui.json("prefix=other/&summary=true");
+    assert_eq!(other["listing"]["rows"][0]["summary"]["kind"], "hidden");
+    assert!(!other.to_string().contains("hunter2"));
     assert_eq!(ui.json(SECRET)["key"]["value"]["text"], "hunter2");
     ui.token.pop();
     ui.assert_refused(SECRET, 403, "lacks the token");
@@ -92,6 +96,13 @@ fn keys_are_shown_only_with_permission_to_read_them() {
     assert!(admin.body.contains("skein ui --keys"), "{}", admin.body);
 }
 
+fn check_the_keys_of_skein(ui: &Ui) {
+    let all = &ui.json("")["listing"];
+    assert_eq!(all["count"], 154);
+    assert_eq!(all["rows"].as_array().unwrap().len(), 2, "{all}");
+    assert_ne!(ui.json("prefix=/skein/")["listing"]["count"], 0);
+}
+
 fn check_listings(ui: &Ui) {
     let labels = |view: &Value| -> Vec<Value> {
         let rows = view["listing"]["rows"].as_array().unwrap();
@@ -103,6 +114,12 @@ fn check_listings(ui: &Ui) {
     assert_eq!(labels(&app), ["leased", "many/", "text", "\\xff"]);
     assert_eq!(app["listing"]["count"], 153);
     assert!(!app.to_string().contains("hunter2"));
+
+    let rows = &ui.json("prefix=app/&summary=true")["listing"]["rows"];
+    let summary = |row: usize| &rows[row]["summary"];
+    assert_eq!(summary(0)["text"], "hunter2");
+    assert_eq!(*summary(2), json!({ "kind": "large", "bytes": 90_000 }));
+    assert_eq!(summary(3)["kind"], "binary");
 
     let first = ui.json("prefix=app/many/");
     let next = first["listing"]["next_base64"].as_str().unwrap();

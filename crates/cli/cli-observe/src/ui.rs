@@ -8,11 +8,13 @@ mod keys;
 mod listing;
 mod server;
 mod store;
+mod summary;
 
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
 
 use bytes::Bytes;
+use cli_base::client::quorum;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::client::views::fetch;
 use cli_base::error::CommandError;
@@ -41,13 +43,16 @@ pub struct Ui {
     /// Start at the page of keys; needs only read permission on PREFIX [default: all keys]
     #[arg(long, value_name = "PREFIX", num_args = 0..=1, default_missing_value = "")]
     keys: Option<String>,
-    /// Allow editing and restoring keys, with your login's permissions
+    /// Allow creating, editing, deleting and restoring keys, with your login's permissions
     #[arg(long)]
     edit: bool,
 }
 
 impl MeshCommand for Ui {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        // `skein demo` runs this command.
+        #[cfg(target_os = "linux")]
+        cli_base::parent::exit_with_parent();
         let mut first = ViewQuery {
             view: "overview".to_owned(),
             parameters: Vec::new(),
@@ -84,10 +89,14 @@ impl MeshCommand for Ui {
             if let Some(Err(error)) = &opened {
                 output.note(&format!("failed to start a browser: {error}; open the URL"));
             }
-            let view = async |request| response(query(session, request, self.edit).await);
+            let view =
+                async |request| response(session, query(session, request, self.edit).await).await;
             let editor = self.edit.then(edit::Editor::default);
             let edit = async |body: Bytes| match &editor {
-                Some(editor) => response(Box::pin(editor.run(session.store(), &body)).await),
+                Some(editor) => {
+                    let result = Box::pin(editor.run(session.store(), &body)).await;
+                    response(session, result).await
+                }
                 None => routes::denied(
                     "/ui/api/",
                     "the dashboard is read-only; start it with `skein ui --edit`",
@@ -122,13 +131,14 @@ async fn query(session: &Session, query: ViewQuery, can_edit: bool) -> Result<By
     fetch(session, &request).await
 }
 
-fn response(result: Result<Bytes, ClientError>) -> hyper::Response<Bytes> {
+async fn response(session: &Session, result: Result<Bytes, ClientError>) -> hyper::Response<Bytes> {
     match result {
         Err(ClientError::Answered {
             code: Code::PermissionDenied,
             message,
         }) => routes::denied("/ui/api/", &unprefixed(&message)),
-        result => routes::view_response(result.map_err(view_error)),
+        Err(error) => routes::view_response(Err(view_error(session, error).await)),
+        Ok(json) => routes::view_response(Ok(json)),
     }
 }
 
@@ -136,7 +146,7 @@ fn unprefixed(message: &str) -> String {
     message.trim_start_matches("skein: ").to_owned()
 }
 
-fn view_error(error: ClientError) -> ViewError {
+async fn view_error(session: &Session, error: ClientError) -> ViewError {
     match error {
         ClientError::NotFound { message } => ViewError::NotFound(unprefixed(&message)),
         ClientError::Refused { message }
@@ -144,7 +154,11 @@ fn view_error(error: ClientError) -> ViewError {
             code: Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange,
             message,
         } => ViewError::Invalid(unprefixed(&message)),
-        other => ViewError::Unavailable(CommandError::from(other).message),
+        other => {
+            let mut error = CommandError::from(other);
+            quorum::explain(session.store(), &mut error).await;
+            ViewError::Unavailable(error.message)
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Serves the dashboard at `/ui` to the clients that may read the status.
 
 use bytes::Bytes;
-use dashboard::routes::{self, Route, ViewError};
+use dashboard::routes::{self, Route};
 use http::{Request, Response};
 
 use crate::access::{Access, Grant};
@@ -38,9 +38,7 @@ pub(crate) async fn respond(route: Route, source: &dyn AdminSource) -> Response<
         Route::Respond(response) => response,
         // Access to this port implies no permission in the store.
         Route::Query(query) if query.view == routes::KEYS || query.view == routes::STORE => {
-            let hint = "the admin port does not serve keys; run `skein ui --keys`, which reads \
-                        them with your login";
-            routes::view_response(Err(ViewError::NotFound(hint.to_owned())))
+            routes::needs_skein_ui()
         }
         Route::Query(query) => routes::view_response(source.view(query).await),
     }

@@ -30,6 +30,7 @@ const PATHS = {
   pause: "M5.5 3v10M10.5 3v10",
   play: "M4.5 2.75L13 8l-8.5 5.25z",
   theme: `${CIRCLE}v12.5M8 5l4-1.5M8 8.5L14 6.5M8 12l6-2.25`,
+  menu: "M2 4h12M2 8h12M2 12h12",
   close: "M4 4l8 8M12 4l-8 8",
   plus: "M3 8h10M8 3v10",
   minus: "M3 8h10",

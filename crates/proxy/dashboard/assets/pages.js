@@ -27,8 +27,7 @@ export const PAGES = {
 
 /** @type {{ title: string, pages: IconName[] }[]} */
 export const NAVIGATION = [
-  { title: "Mesh", pages: ["overview", "events", "certificates", "doctor"] },
+  { title: "Mesh", pages: ["overview", "keys", "store", "events", "certificates", "doctor"] },
   { title: "Traffic", pages: ["graph", "services", "top", "endpoints", "errors"] },
   { title: "Changes", pages: ["config", "history", "impact", "rollouts", "xds", "explain"] },
-  { title: "Store", pages: ["keys", "store"] },
 ];

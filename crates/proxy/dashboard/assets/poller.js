@@ -16,6 +16,8 @@ export class Poller {
   isPaused = false;
   /** Whether the last request failed although it was valid. */
   isDisconnected = false;
+  /** Whether this is an admin port, and only `skein ui` has the view. */
+  needsSkeinUi = false;
 
   #url = /** @type {string | null} */ (null);
   #isLive = false;
@@ -41,7 +43,7 @@ export class Poller {
     this.isLoading = url !== null;
     if (!keepsData || url === null) {
       this.data = this.error = null;
-      this.isDisconnected = false;
+      this.isDisconnected = this.needsSkeinUi = false;
     }
     this.#schedule(delayMs);
   }
@@ -68,9 +70,10 @@ export class Poller {
     if (signal.aborted) return;
     this.isLoading = false;
     this.isDisconnected = ![200, 400, 403, 404].includes(status);
+    this.needsSkeinUi = body.needs_skein_ui === true;
     // Each denied request is a line in the audit log.
-    if (status === 403) this.#isLive = false;
-    this.error = status === 200 ? null : String(body.error);
+    if (status === 403 || this.needsSkeinUi) this.#isLive = false;
+    this.error = status === 200 || this.needsSkeinUi ? null : String(body.error);
     if (!this.isDisconnected) this.data = status === 200 ? body : null;
     this.#schedule(status === 200 ? Math.max(body.origin.refresh_ms, REFRESH_MIN_MS) : RETRY_MS);
     this.#onUpdate();

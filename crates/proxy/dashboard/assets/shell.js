@@ -8,15 +8,19 @@ import { icon } from "./icons.js";
 import { NAVIGATION, PAGES } from "./pages.js";
 import { currentParameters, redraw } from "./router.js";
 import { isDark, toggleTheme } from "./theme.js";
-import { message, notice } from "./widgets.js";
+import { card, message, notice } from "./widgets.js";
+
+/** Only narrow screens have a menu. */
+let isMenuOpen = false;
 
 /** @param {string} name @param {Poller} poller */
 export function shell(name, poller) {
   const page = PAGES[name];
   const parameters = currentParameters();
-  const { data, error, isLoading, isDisconnected, isPaused } = poller;
-  const controls = page.controls?.(parameters, data);
-  const content = data ? page.render(data, parameters) : isLoading && !error && h("div.empty", {}, "Loading…");
+  const { data, error, isLoading, isDisconnected, isPaused, needsSkeinUi } = poller;
+  const controls = !needsSkeinUi && page.controls?.(parameters, data);
+  const placeholder = needsSkeinUi ? aboutSkeinUi() : isLoading && !error && h("div.empty", {}, "Loading…");
+  const content = data ? page.render(data, parameters) : placeholder;
   return [
     h("button.skip", { onclick: focusTitle }, "Skip to content"),
     navigation(page.parent ?? name),
@@ -35,6 +39,22 @@ export function focusTitle() {
   document.querySelector("h1")?.focus({ preventScroll: true });
 }
 
+function aboutSkeinUi() {
+  const paragraphs = [
+    "This is a server's admin port, which never serves keys: they are read with your own login and its permissions.",
+    "Run `skein ui --keys` on a server, or wherever you have logged in. It opens this dashboard with the keys.",
+    "Add `--edit` to create, edit and delete them.",
+  ];
+  const body = h("div.body", {}, paragraphs.map((text) => h("p", {}, message(text))));
+  return card({ title: "Open this page with skein ui" }, body);
+}
+
+/** @param {boolean} isOpen */
+function setMenu(isOpen) {
+  isMenuOpen = isOpen;
+  redraw();
+}
+
 /** @param {Page<any>} page */
 function heading(page) {
   return h("div", {}, h("h1", { tabindex: -1 }, page.title), h("p", {}, page.summary));
@@ -42,9 +62,15 @@ function heading(page) {
 
 /** @param {string} current */
 function navigation(current) {
+  const onclick = () => setMenu(false);
+  const onkeydown = (/** @type {KeyboardEvent} */ event) => {
+    if (event.key !== "Escape" || !isMenuOpen) return;
+    setMenu(false);
+    document.getElementById("menu")?.focus();
+  };
   const groups = NAVIGATION.map(({ title, pages }) => {
     const links = pages.map((name) =>
-      h("a", { href: name, "aria-current": name === current && "page" }, icon(name), PAGES[name].title),
+      h("a", { href: name, "aria-current": name === current && "page", onclick }, icon(name), PAGES[name].title),
     );
     return h("div.group", { role: "group", "aria-label": title }, h("span", { "aria-hidden": "true" }, title), links);
   });
@@ -52,10 +78,13 @@ function navigation(current) {
     toggleTheme();
     redraw();
   };
+  const logo = h("img", { src: "assets/icon.svg", alt: "", width: 26, height: 26 });
+  const menu = { id: "menu", "aria-expanded": `${isMenuOpen}`, onclick: () => setMenu(!isMenuOpen) };
   return h(
     "nav",
-    { "aria-label": "Pages" },
-    h("a.brand", { href: "overview" }, h("img", { src: "assets/icon.svg", alt: "", width: 26, height: 26 }), "Skein"),
+    { "aria-label": "Pages", class: isMenuOpen && "open", onkeydown },
+    h("a.brand", { href: "overview", onclick }, logo, "Skein"),
+    h("button", menu, icon(isMenuOpen ? "close" : "menu"), "Menu"),
     groups,
     h("button", { id: "theme", onclick: switchTheme }, icon("theme"), isDark() ? "Light theme" : "Dark theme"),
   );
@@ -63,7 +92,7 @@ function navigation(current) {
 
 /** @param {Page<any>} page @param {Poller} poller */
 function connection(page, poller) {
-  if (page.isStatic) return null;
+  if (page.isStatic || poller.needsSkeinUi) return null;
   const { data, isPaused, isDisconnected } = poller;
   const [tone, state] = isDisconnected ? ["bad", "Disconnected"] : isPaused ? ["warn", "Paused"] : ["ok", "Live"];
   const action = isPaused ? "Resume" : "Pause";
@@ -81,7 +110,12 @@ function alerts({ data, error, isDisconnected }) {
   const outdated = data && ` This is the state at ${format.clock(data.origin.time_ms)}.`;
   if (error && isDisconnected) return notice("bad", h("strong", {}, "No update: "), message(error), ".", outdated);
   if (error) return notice("bad", message(error));
-  const missing = data?.origin.missing ?? [];
+  const loss = data?.origin.quorum_loss;
+  return [loss ? notice("bad", message(loss)) : null, missingReports(data?.origin.missing ?? [])];
+}
+
+/** @param {{ node: string, reason: string }[]} missing */
+function missingReports(missing) {
   if (missing.length === 0) return null;
   const nodes = format.some(missing.map(({ node, reason }) => `${node} ${reason}`), 3);
   return notice("warn", h("strong", {}, `No report from ${format.plural(missing.length, "node")}: `), nodes);

@@ -5,7 +5,10 @@ export type Severity = "info" | "warning" | "error";
 export type Layer = "listener" | "virtual_host" | "route" | "cluster" | "endpoint";
 
 export interface View {
-  origin: { reported_by: string; time_ms: number; refresh_ms: number; missing: { node: string; reason: string }[] };
+  origin: {
+    reported_by: string; time_ms: number; refresh_ms: number; missing: { node: string; reason: string }[];
+    quorum_loss?: string;
+  };
 }
 export interface Traffic {
   requests_per_second: number; errors_per_second: number; client_errors_per_second: number;
@@ -169,10 +172,17 @@ export interface Keys extends View {
 }
 export interface KeyName { label: string; text: string | null; base64: string }
 export interface KeyListing { count: number; rows: KeyRow[]; next_base64: string | null }
-export interface KeyRow { name: KeyName; kind: "key" | "folder" | "too_long"; details: Key | null }
+export interface KeyRow {
+  name: KeyName; kind: "key" | "folder" | "too_long"; details: Key | null; summary?: KeySummary | null;
+}
+export interface KeySummary {
+  kind: "text" | "binary" | "large" | "hidden"; bytes: number; text?: string | null; changed?: LastChange | null;
+}
+export interface LastChange { time_ms: number; author: string }
 export interface Key {
   create_revision: number; mod_revision: number; version: number; lease: string | null;
   ttl?: { remaining: number; granted: number }; value?: KeyValue; editable_text?: string; not_editable?: string;
+  can_delete?: boolean; changed?: LastChange | null;
 }
 export interface KeyValue { bytes: number; shown_bytes: number; is_binary: boolean; text: string }
 export type KeyState = "unknown" | "value" | "absent" | "leased" | "erased" | "omitted";

@@ -82,6 +82,16 @@ pub fn view_response(result: Result<Bytes, ViewError>) -> Response<Bytes> {
     }
 }
 
+/// Builds the admin port's response to a query for [`KEYS`] or [`STORE`].
+pub fn needs_skein_ui() -> Response<Bytes> {
+    let body = json!({
+        "error": "the admin port does not serve keys; run `skein ui --keys`, which reads them with \
+                  your login",
+        "needs_skein_ui": true,
+    });
+    build(StatusCode::NOT_FOUND, JSON, body.to_string().into())
+}
+
 /// Builds the response for a client without access: `reason` as JSON for the API, otherwise a page
 /// that explains how to get access.
 pub fn denied(path: &str, reason: &str) -> Response<Bytes> {

@@ -134,6 +134,13 @@ for (const cell of document.querySelectorAll(arguments[0])) {
 }
 return found;
 """
+# Returns the pages whose links are on the screen, and large enough for a finger.
+TOUCHABLE = """
+return [...document.querySelectorAll("nav .group a")].filter((link) => {
+  const { height, right, bottom } = link.getBoundingClientRect();
+  return height >= 44 && right <= innerWidth && bottom <= innerHeight;
+}).map((link) => link.textContent);
+"""
 
 
 class Shop:
@@ -182,7 +189,7 @@ def assert_readable_in_both_themes(browser: Browser, path: str) -> None:
 
 
 def assert_tables_fit(browser: Browser, path: str) -> None:
-    for width, cells in ((1280, "td.name"), (390, ".table td")):
+    for width, cells in ((1280, "td.name"), (360, ".table td")):
         browser.resize(width, 900)
         browser.script("document.querySelector('.table')?.scrollIntoView()")
         browser.screenshot(f"{path.split('?')[0]}-{width}")
@@ -199,7 +206,7 @@ def check_access(shop: Shop, _: Browser) -> None:
 
 def check_a_bad_rollout_is_shown_as_it_happens(shop: Shop, browser: Browser) -> None:
     browser.open(shop.dashboard.rstrip("/"))
-    browser.expect(".tile", "Quorum", "1 failure left")
+    browser.expect(".tile", "Quorum", "Healthy: survives 1 failure")
     browser.expect(".problems", "catalog")
     apply = shop.apply(SHOP.replace("to: storefront", "to: payments"), "Move the storefront", "--rollout")
     browser.expect(".rollout", "Move the storefront", "reverted", "Undone by version")
@@ -278,6 +285,21 @@ def check_the_keyboard_alone_is_enough(shop: Shop, browser: Browser) -> None:
     browser.click("[name=url]")
     browser.press(f"/products/1{TAB}shop.example.com{ENTER}")
     browser.expect(".facts", "catalog")
+
+
+def check_a_phone_reaches_every_page_through_the_menu(shop: Shop, browser: Browser) -> None:
+    browser.resize(360, 740)
+    browser.open(shop.dashboard)
+    browser.expect(".tile", "Quorum")
+    assert browser.script(TOUCHABLE) == []
+    browser.click("#menu")
+    browser.screenshot("menu")
+    pages = browser.script(TOUCHABLE)
+    assert pages == browser.texts("nav .group a") and pages[:2] == ["Overview", "Keys"], pages
+    browser.click("nav a[href=explain]")
+    browser.expect("h1", "Explain")
+    assert browser.script(TOUCHABLE) == []
+    browser.resize(1440, 900)
 
 
 def check_a_refresh_disturbs_nothing(shop: Shop, browser: Browser) -> None:
@@ -368,18 +390,19 @@ def check_keys_are_browsed_through_skein_ui_only(shop: Shop, browser: Browser) -
     shop.nodes[0].skein("kv", "import", "--timeout=60s", stdin=json.dumps({"format": "skein-kv-1", "keys": keys}))
     ui = shop.box.start("keys-ui", "skein", "ui", "--keys", "--no-open", "-o", "json", "--endpoints", shop.endpoints)
     browser.open(f"{shop.dashboard}keys")
-    browser.expect(".alerts", "skein ui --keys")
+    browser.expect(".card", "admin port", "skein ui --keys")
+    assert not browser.texts(".notice, .controls")
     until("skein ui prints its URL", lambda: ui.output().rstrip().endswith("}"))
     browser.open(json.loads(ui.output())["url"])
+    browser.expect(".card h2", "103 keys")
+    assert browser.texts(".key-name") == ["app/"]
     follow(browser, ".key-name[href*=app]")
-    browser.expect(".card", "103 keys", name, "users/", "\\xff")
+    browser.expect(".card", "103 keys", name, HOSTILE, "users/", "\\xff", "binary, 3 B")
+    assert not browser.texts("main img, #create")
     assert_readable_in_both_themes(browser, "keys")
     assert_tables_fit(browser, "keys")
     for link, value in (("onerror", HOSTILE), ("base64", "00 41 ff")):
         follow(browser, f".key-name[href*={link}]")
-        browser.expect(".facts", "Mod revision")
-        assert not browser.texts("pre")
-        follow(browser, "#value")
         browser.expect("pre", value)
         assert not browser.texts("main img")
         browser.screenshot(f"key-{link}")
@@ -408,7 +431,7 @@ def check_skein_ui_and_lost_nodes(shop: Shop, browser: Browser) -> None:
 
     shop.nodes[0].kill()
     browser.expect(".alerts", "No report from 1 node", "n1")
-    browser.expect(".tile", "Quorum", "0 failures left")
+    browser.expect(".tile", "Quorum", "Degraded: survives no further failure", "n1 is down")
     browser.screenshot("node-down")
     follow(browser, "nav a[href=store]")
     browser.expect(".alerts", "n1 did not respond")
@@ -455,7 +478,7 @@ def check_calls_between_services(shop: Shop, browser: Browser) -> None:
     until("only the calls of web are shown", lambda: len(browser.texts(".box")) == 2)
     browser.click("a[href*=Authorization]")
     browser.expect(".source", "path_prefix: /v1")
-    for page, text in (("graph", "service calls"), ("top", "api"), ("overview", "Quorum")):
+    for page, text in (("graph", "service calls"), ("top", "api"), ("overview", "One server")):
         browser.click(f"nav a[href*={page}]")
         browser.expect("main", text)
         found = re.findall("_service|local:|it has no endpoints|not in this node", browser.texts("main")[0])

@@ -1,12 +1,13 @@
 """The Keys and Store pages, with an admin's and a viewer's login."""
 
+import base64
 import json
 import urllib.parse
 from collections.abc import Callable
 
 from harness.browser import ENTER, Browser
 from harness.checks import until
-from harness.client import request
+from harness.client import Response, request
 from harness.nodes import Node
 from harness.sandbox import Sandbox
 
@@ -24,6 +25,16 @@ def start_ui(box: Sandbox, name: str, *flags: str) -> str:
     ui = box.start(name, "skein", "ui", "--no-open", "-o", "json", "--timeout=60s", *flags)
     until("skein ui prints its URL", lambda: ui.output().rstrip().endswith("}"))
     return str(json.loads(ui.output())["url"])
+
+
+def creation(key: str, text: str = "1") -> object:
+    return {"create": {"key": key, "text": text}}
+
+
+def post(ui: str, action: object, page: str = "") -> Response:
+    """Sends a write as a script of `page` would, by default of the dashboard itself."""
+    origin = urllib.parse.urljoin(page or ui, "/").rstrip("/")
+    return request(f"{ui}api/edit", "POST", json.dumps(action), headers={"origin": origin})
 
 
 class StorePages:
@@ -44,6 +55,8 @@ class StorePages:
         self.search_without_writing()
         self.edit_through_a_conflict()
         self.refuse_a_broken_value_and_a_viewer()
+        self.create_and_delete()
+        self.refuse_to_create_and_delete()
         self.restore_a_prefix_and_a_key()
         self.show_the_store()
         assert not (errors := self.browser.script_errors()), errors
@@ -54,6 +67,11 @@ class StorePages:
     def stored(self) -> str:
         """With each CR escaped."""
         return str(request(f"{self.reader}api/{DB}").json()["key"]["value"]["text"])
+
+    def deletion(self, key: str) -> object:
+        shown = request(f"{self.reader}api/keys?{urllib.parse.urlencode({'key': key})}").json()["key"]
+        encoded = base64.b64encode(key.encode()).decode()
+        return {"delete": {"key_base64": encoded, "mod_revision": shown["mod_revision"]}}
 
     def preview(self, ui: str, text: str) -> None:
         self.browser.open(ui + DB)
@@ -74,16 +92,15 @@ class StorePages:
         browser.press(f"ONERR{ENTER}")
         browser.expect(".card", "1 matching key", "shop/note")
         follow(browser, ".key-name")
-        follow(browser, "#value")
         browser.expect("pre", HOSTILE)
-        assert not browser.texts("#edit")
+        assert not browser.texts("#edit, #delete")
         follow(browser, ".choice a[href*=history]")
         browser.expect(".card", "ann", "created", HOSTILE)
         assert not browser.texts("main img, .restore")
-        own = urllib.parse.urljoin(self.reader, "/").rstrip("/")
-        for ui, reason in ((self.reader, "--edit"), (self.editor, "own page")):
-            response = request(f"{ui}api/edit", "POST", '{"commit": {"id": ""}}', headers={"origin": own})
-            assert response.status == 403 and reason in response.text, response
+        for action in ({"commit": {"id": ""}}, creation("shop/new"), self.deletion("shop/db")):
+            for ui, reason in ((self.reader, "--edit"), (self.editor, "own page")):
+                response = post(ui, action, page=self.reader)
+                assert response.status == 403 and reason in response.text, response
 
     def edit_through_a_conflict(self) -> None:
         self.preview(self.editor, "[\n2]")
@@ -105,6 +122,55 @@ class StorePages:
             self.preview(ui, text)
             self.commit(".notice.bad", reason)
         assert self.stored() == "[\\r\n2]"
+
+    def create_and_delete(self) -> None:
+        browser, name = self.browser, "<img src=x onerror=alert(1)>"
+        browser.open(f"{self.editor}keys?prefix=shop/")
+        follow(browser, "#create")
+        browser.devtools("Input.insertText", text=name)
+        browser.script("document.getElementById('draft').focus()")
+        browser.devtools("Input.insertText", text=json.dumps(HOSTILE))
+        self.assert_looks_right("key-new")
+        follow(browser, "#preview")
+        self.commit()
+        browser.expect("pre", HOSTILE)
+        follow(browser, ".key-path a[href*=shop]")
+        browser.expect("tbody tr", name, HOSTILE, "by ann")
+        assert not browser.texts("main img")
+        follow(browser, ".key-name[href*=onerror]")
+        browser.expect(".facts", "by ann")
+        self.skein("put", f"shop/{name}", "7")
+        follow(browser, "#delete")
+        browser.expect(".notice.bad", "after you opened it")
+        follow(browser, "#cancel")
+        browser.expect("pre", "7")
+        follow(browser, "#delete")
+        browser.expect(".card", "Delete this key?", name, "-7")
+        self.commit(".notice.ok", "The key is deleted")
+        browser.expect(".card h2", "2 keys")
+
+    def refuse_to_create_and_delete(self) -> None:
+        for action, reason in (
+            (creation("shop/db"), "already exists"),
+            (creation("shop/"), "needs a name"),
+            (creation("/skein/new"), "own keys"),
+            (self.deletion("/skein/config/default/KeyPolicy/shop"), "own keys"),
+        ):
+            response = post(self.editor, action)
+            assert response.status == 400 and reason in response.text, response
+        refused = [
+            (self.viewer, creation("shop/new"), "viewer"),
+            (self.viewer, self.deletion("shop/db"), "viewer"),
+            (self.editor, creation("shop/new", "["), "KeyPolicy/shop"),
+            (self.editor, creation("late"), "since the preview"),
+            (self.editor, self.deletion("shop/note"), "since the preview"),
+        ]
+        previews = [(ui, post(ui, action).json()["id"], reason) for ui, action, reason in refused]
+        for key in ("late", "shop/note"):
+            self.skein("put", key, json.dumps(HOSTILE))
+        for ui, preview, reason in previews:
+            response = post(ui, {"commit": {"id": preview}})
+            assert response.status in (400, 403) and reason in response.text, response
 
     def restore_a_prefix_and_a_key(self) -> None:
         browser = self.browser
@@ -136,7 +202,8 @@ class StorePages:
         self.assert_looks_right("store")
         browser.open(f"{self.editor}keys?prefix=jobs/nightly/")
         follow(browser, ".key-name")
-        follow(browser, "#value")
         browser.expect(".card", "with a lease cannot be edited")
-        assert not browser.texts("#edit")
+        assert not browser.texts("#edit, #delete")
+        (lock,) = request(f"{self.reader}api/keys?prefix=jobs/nightly/").json()["listing"]["rows"]
+        assert "with a lease" in post(self.editor, self.deletion(lock["name"]["text"])).text
         holder.terminate()

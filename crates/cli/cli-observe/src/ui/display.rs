@@ -10,8 +10,10 @@ use store_api::keyspb::content::State;
 use store_api::mvccpb::KeyValue;
 
 /// How much of a value is shown, as text and as a hex dump.
-const TEXT_BYTES_MAX: usize = 64 * 1024;
+pub(super) const TEXT_BYTES_MAX: usize = 64 * 1024;
 const BINARY_BYTES_MAX: usize = 4096;
+/// How much of a value a list shows.
+const EXCERPT_CHARS_MAX: usize = 80;
 /// How much of one key's diff is shown.
 const DIFF_LINES_MAX: usize = 1000;
 const DIFF_CHARS_MAX: usize = 3 * TEXT_BYTES_MAX;
@@ -49,14 +51,29 @@ pub(super) fn value(bytes: &[u8]) -> Value {
     json!({ "bytes": bytes.len(), "shown_bytes": shown, "is_binary": is_binary, "text": text })
 }
 
-/// The value with LF line endings, or the reason why a browser's text field must not edit it.
-pub(super) fn editable_text(kv: &KeyValue) -> Result<String, &'static str> {
+/// The start of a value on one line, or `None` if the value is binary.
+pub(super) fn excerpt(bytes: &[u8]) -> Option<String> {
+    let words = as_text(bytes)?.split_ascii_whitespace();
+    let mut characters = (words.flat_map(|word| " ".chars().chain(word.chars()))).skip(1);
+    let mut start = String::from_iter(characters.by_ref().take(EXCERPT_CHARS_MAX));
+    start.extend(characters.next().map(|_| '…'));
+    Some(escape::inline(&start).into_owned())
+}
+
+/// Fails with the reason why the dashboard must not write or delete the key.
+pub(super) fn check_writable(kv: &KeyValue) -> Result<(), &'static str> {
     if !model::is_application_key(&kv.key) {
         return Err("Skein's own keys cannot be edited here");
     }
     if kv.lease != 0 {
         return Err("a key with a lease cannot be edited");
     }
+    Ok(())
+}
+
+/// The value with LF line endings, or the reason why a browser's text field must not edit it.
+pub(super) fn editable_text(kv: &KeyValue) -> Result<String, &'static str> {
+    check_writable(kv)?;
     if kv.value.len() > TEXT_BYTES_MAX {
         return Err("the value is too large to edit here; use `skein put`");
     }
@@ -155,6 +172,15 @@ mod tests {
         for value in [&large[..], b"a\r\nb\n", b"a\rb", b"\xff", b"\0", b"\x1b"] {
             edit(value).unwrap_err();
         }
+    }
+
+    #[test]
+    fn an_excerpt_is_one_short_printable_line() {
+        assert_eq!(excerpt(b" {\r\n\t\x1b }\n").unwrap(), "{ \\x1b }");
+        let full = "€".repeat(EXCERPT_CHARS_MAX);
+        assert_eq!(excerpt(full.as_bytes()).unwrap(), full);
+        assert_eq!(excerpt(full.repeat(2).as_bytes()).unwrap(), full + "…");
+        assert_eq!([excerpt(b"a\0"), excerpt(b"\xff")], [None, None]);
     }
 
     #[test]

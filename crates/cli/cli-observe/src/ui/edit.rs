@@ -17,10 +17,12 @@ use store_api::keyspb::content::State;
 use store_api::keyspb::keys_client::KeysClient;
 use store_api::keyspb::plan_restore_request::Target;
 use store_api::keyspb::{CommitRequest, Content, PlanRestoreRequest, Selection, Write};
+use store_api::mvccpb::KeyValue;
 use store_client::{Client, ClientError};
 
 use super::calls::{self, invalid};
-use super::display::{Differ, editable_text};
+use super::display::{Differ, check_writable, editable_text};
+use super::listing::NAME_BYTES_MAX;
 
 /// Older previews can no longer be committed.
 const PREVIEWS_MAX: usize = 8;
@@ -35,6 +37,16 @@ enum Action {
         key_base64: String,
         mod_revision: i64,
         text: String,
+    },
+    /// Previews a key that does not exist yet.
+    Create {
+        key: String,
+        text: String,
+    },
+    /// Previews a deletion. `mod_revision` is that of the key that the user was shown.
+    Delete {
+        key_base64: String,
+        mod_revision: i64,
     },
     /// Previews a restore.
     Restore {
@@ -62,6 +74,11 @@ impl Editor {
                 mod_revision,
                 text,
             } => self.preview(plan_edit(store, decode(&key_base64)?, mod_revision, text).await?),
+            Action::Create { key, text } => self.preview(plan_create(store, key, text).await?),
+            Action::Delete {
+                key_base64,
+                mod_revision,
+            } => self.preview(plan_delete(store, decode(&key_base64)?, mod_revision).await?),
             Action::Restore {
                 key_base64,
                 prefix,
@@ -121,17 +138,79 @@ struct Plan {
     warning: Option<String>,
 }
 
+impl Plan {
+    fn single(write: Write, current: Option<Bytes>) -> Self {
+        let mut commit = CommitRequest::default();
+        commit.writes.push(write);
+        Self {
+            commit,
+            current: vec![content(current)],
+            warning: None,
+        }
+    }
+}
+
+async fn read(store: &Client, key: Bytes) -> Result<Option<KeyValue>, ClientError> {
+    let request = RangeRequest {
+        key,
+        ..Default::default()
+    };
+    Ok(Box::pin(store.range(request)).await?.kvs.pop())
+}
+
+async fn plan_create(store: &Client, key: String, text: String) -> Result<Plan, ClientError> {
+    if key.is_empty() || key.ends_with('/') {
+        return Err(invalid("the key needs a name that does not end with `/`"));
+    }
+    if key.len() > NAME_BYTES_MAX {
+        return Err(invalid(
+            "the name is too long to open here; use `skein put`",
+        ));
+    }
+    let kv = KeyValue {
+        key: key.into(),
+        ..Default::default()
+    };
+    check_writable(&kv).map_err(invalid)?;
+    if read(store, kv.key.clone()).await?.is_some() {
+        return Err(invalid(
+            "this key already exists; choose another name, or open it and edit it",
+        ));
+    }
+    let write = Write {
+        key: kv.key,
+        value: Some(text.into()),
+        // The commit fails if the key exists by then.
+        mod_revision: 0,
+    };
+    Ok(Plan::single(write, None))
+}
+
+async fn plan_delete(store: &Client, key: Bytes, mod_revision: i64) -> Result<Plan, ClientError> {
+    let kv = read(store, key).await?;
+    let kv = kv.ok_or_else(|| invalid("the key has already been deleted"))?;
+    check_writable(&kv).map_err(invalid)?;
+    if kv.mod_revision != mod_revision {
+        return Err(invalid(format!(
+            "the key was changed at revision {}, after you opened it; cancel to see its new value",
+            kv.mod_revision
+        )));
+    }
+    let write = Write {
+        key: kv.key,
+        value: None,
+        mod_revision,
+    };
+    Ok(Plan::single(write, Some(kv.value)))
+}
+
 async fn plan_edit(
     store: &Client,
     key: Bytes,
     mod_revision: i64,
     mut text: String,
 ) -> Result<Plan, ClientError> {
-    let request = RangeRequest {
-        key,
-        ..Default::default()
-    };
-    let kv = Box::pin(store.range(request)).await?.kvs.pop();
+    let kv = read(store, key).await?;
     let kv = kv.ok_or_else(|| invalid("the key has been deleted; restore it from its history"))?;
     editable_text(&kv).map_err(invalid)?;
     // An editable value has one kind of line ending, which the browser has turned into LF.

@@ -14,8 +14,9 @@ use store_client::{Client, ClientError};
 use tonic::Code;
 
 use super::calls::{self, invalid};
-use super::display::{Differ, editable_text, name, origin, value};
+use super::display::{Differ, check_writable, editable_text, name, origin, value};
 use super::listing::{Kind, Listing, NAME_BYTES_MAX, Row};
+use super::summary;
 
 /// The length of a page of matches, and of changes.
 const MATCHES_MAX: usize = 100;
@@ -73,6 +74,7 @@ struct Query {
     from: Bytes,
     key: Bytes,
     with_value: bool,
+    with_summaries: bool,
     search: String,
     is_history: bool,
     /// In a search or history, the previous page ended with the key `from`, at this revision.
@@ -98,6 +100,7 @@ impl Query {
                 "from" => query.from = bytes.into(),
                 "key" => query.key = bytes.into(),
                 "value" if bytes == b"true" => query.with_value = true,
+                "summary" if bytes == b"true" => query.with_summaries = true,
                 "history" if bytes == b"true" => query.is_history = true,
                 "search" => query.search = String::from_utf8_lossy(&bytes).into_owned(),
                 "from_revision" => {
@@ -107,7 +110,7 @@ impl Query {
                 _ => {
                     return Err(format!(
                         "invalid parameter `{name}`; use prefix, from, from_revision, key, search, \
-                         value=true or history=true"
+                         value=true, summary=true or history=true"
                     ));
                 }
             }
@@ -130,11 +133,23 @@ fn with_remedy(mut error: ClientError) -> ClientError {
 
 async fn list(store: &Client, query: &Query) -> Result<Value, ClientError> {
     let mut listing = Listing::new(query.prefix.clone(), query.from.clone());
-    let mut count = None;
+    let mut first = None;
     while let Some(request) = listing.request() {
         let response = store.range(request).await?;
-        count.get_or_insert(response.count);
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        first.get_or_insert((response.count, revision));
         listing.add(response);
+    }
+    let (mut count, revision) = first.unwrap_or_default();
+    for range in &listing.hidden {
+        let request = RangeRequest {
+            key: range.start.clone(),
+            range_end: range.end.clone(),
+            revision,
+            count_only: true,
+            ..Default::default()
+        };
+        count -= store.range(request).await?.count;
     }
     let slash = query.prefix.iter().rposition(|&byte| byte == b'/');
     let row = |row: &Row| {
@@ -146,15 +161,23 @@ async fn list(store: &Client, query: &Query) -> Result<Value, ClientError> {
         let name = name(&row.name, slash.map_or(0, |index| index + 1));
         json!({ "name": name, "kind": kind, "details": details })
     };
+    let mut rows = Vec::from_iter(listing.rows.iter().map(row));
+    if query.with_summaries {
+        let keys = (listing.rows.iter().zip(&mut rows))
+            .filter(|(row, _)| matches!(row.kind, Kind::Key(_)))
+            .map(|(row, json)| (row.name.clone(), json));
+        summary::add(store, keys.collect()).await;
+    }
     Ok(json!({ "listing": {
-        "count": count.unwrap_or(0),
-        "rows": Value::from_iter(listing.rows.iter().map(row)),
+        "count": count,
+        "rows": rows,
         "next_base64": listing.next_page().map(|from| escape::base64(from)),
     }}))
 }
 
 async fn search(store: &Client, query: &Query) -> Result<Value, ClientError> {
     let (mut rows, mut last_key) = (Vec::<Value>::new(), query.from.clone());
+    let mut names = Vec::new();
     for _ in 0..SEARCHES_MAX {
         let request = SearchRequest {
             prefix: query.prefix.clone(),
@@ -182,10 +205,16 @@ async fn search(store: &Client, query: &Query) -> Result<Value, ClientError> {
             };
             json!({ "name": name(start, 0), "kind": kind, "details": details })
         }));
+        names.extend(page.matches.into_iter().map(|found| found.key));
         last_key = page.last_key;
         if last_key.is_empty() || rows.len() >= MATCHES_MAX {
             break;
         }
+    }
+    if query.with_summaries {
+        let keys =
+            (names.into_iter().zip(&mut rows)).filter(|(key, _)| key.len() <= NAME_BYTES_MAX);
+        summary::add(store, keys.collect()).await;
     }
     let next = (!last_key.is_empty()).then(|| escape::base64(&last_key));
     Ok(json!({ "matches": { "count": rows.len(), "rows": rows, "next_base64": next } }))
@@ -248,6 +277,10 @@ async fn show(store: &Client, query: &Query, can_edit: bool) -> Result<Value, Cl
             key["ttl"] = json!({ "remaining": lease.ttl, "granted": lease.granted_ttl });
         }
     }
+    if query.with_summaries && model::is_application_key(&kv.key) {
+        key["changed"] = json!(summary::last_change(store, &kv).await);
+    }
+    key["can_delete"] = json!(can_edit && check_writable(&kv).is_ok());
     if query.with_value {
         key["value"] = value(&kv.value);
     }

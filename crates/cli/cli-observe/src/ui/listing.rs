@@ -2,8 +2,12 @@
 //!
 //! etcd's API has no folders, so each read starts after the last folder found. Whatever its limit,
 //! a read makes the server count its whole range, so large ranges are read in narrower parts.
+//! Skein's own keys are left out unless the prefix asks for them.
+
+use std::ops::Range;
 
 use bytes::Bytes;
+use model::{RESERVED_PREFIX, SERVICE_KEYS_PREFIX};
 use store_api::etcdserverpb::{RangeRequest, RangeResponse};
 use store_api::mvccpb::KeyValue;
 use store_client::prefix_end;
@@ -34,6 +38,8 @@ pub(super) struct Row {
 pub(super) struct Listing {
     pub(super) rows: Vec<Row>,
     prefix_bytes: usize,
+    /// The ranges that get no rows. They lie within the prefix, and after the first cursor.
+    pub(super) hidden: Vec<Range<Bytes>>,
     /// The lowest key that is not covered yet.
     cursor: Bytes,
     /// Ever longer prefixes of `cursor`. The last bounds the next read; none is left at the end.
@@ -49,6 +55,7 @@ impl Listing {
         Self {
             rows: Vec::new(),
             prefix_bytes: prefix.len(),
+            hidden: hidden_ranges(&prefix, &cursor),
             windows: Vec::from_iter(cursor.starts_with(&prefix).then_some(prefix)),
             cursor,
             reads: 0,
@@ -103,8 +110,20 @@ impl Listing {
     }
 
     fn push(&mut self, kv: KeyValue) {
+        if let Some(range) = self.hidden.iter().find(|range| range.contains(&kv.key)) {
+            self.cursor = range.end.clone();
+            self.windows
+                .retain(|window| self.cursor.starts_with(window));
+            return;
+        }
         let start = &kv.key[..kv.key.len().min(NAME_BYTES_MAX)];
-        let slash = (self.prefix_bytes..start.len()).find(|&index| start[index] == b'/');
+        let mut slash = (self.prefix_bytes..start.len()).find(|&index| start[index] == b'/');
+        // A folder for the reserved prefix would lead to the hidden keys.
+        if !self.hidden.is_empty()
+            && slash.is_some_and(|index| &start[..=index] == RESERVED_PREFIX.as_bytes())
+        {
+            slash = Some(SERVICE_KEYS_PREFIX.len() - 1);
+        }
         // A copy, so that the row does not keep the whole response in memory.
         let name = Bytes::copy_from_slice(slash.map_or(start, |index| &start[..=index]));
         let kind = match slash {
@@ -124,6 +143,18 @@ impl Listing {
             .retain(|window| self.cursor > name && self.cursor.starts_with(window));
         self.rows.push(Row { name, kind });
     }
+}
+
+/// Skein's own keys from `cursor` on, if `prefix` covers them without naming them.
+fn hidden_ranges(prefix: &[u8], cursor: &Bytes) -> Vec<Range<Bytes>> {
+    let [own, services] = [RESERVED_PREFIX, SERVICE_KEYS_PREFIX].map(Bytes::from);
+    // With or without its last slash, the reserved prefix names them.
+    if !own.starts_with(prefix) || prefix.len() + 1 >= own.len() || !cursor.starts_with(prefix) {
+        return Vec::new();
+    }
+    let after = prefix_end(&services)..prefix_end(&own);
+    let ranges = [own..services, after].map(|range| range.start.max(cursor.clone())..range.end);
+    Vec::from_iter(ranges.into_iter().filter(|range| !range.is_empty()))
 }
 
 #[cfg(test)]
@@ -186,6 +217,34 @@ mod tests {
         let pages = pages(&keys, b"");
         assert_eq!(pages.concat().len(), 1000);
         assert!((20..30).contains(&pages.len()), "{}", pages.len());
+    }
+
+    #[test]
+    fn the_keys_of_skein_are_listed_only_on_request() {
+        let names = |keys: &[&str], prefix: &str| {
+            let keys = Vec::from_iter(keys.iter().map(|key| key.as_bytes().to_vec()));
+            pages(&keys, prefix.as_bytes()).concat()
+        };
+        let own = [
+            "/skein/config/a",
+            "/skein/config/b",
+            "/skein/modules/a",
+            "a",
+        ];
+        assert_eq!(names(&own, ""), ["a"]);
+        assert_eq!(names(&own, "/skein"), ["/skein/"]);
+        assert_eq!(
+            names(&own, "/skein/"),
+            ["/skein/config/", "/skein/modules/"]
+        );
+        let mixed = [
+            "/skein/config/a",
+            "/skein/keys/a/b",
+            "/skein/modules/a",
+            "/skein0",
+        ];
+        assert_eq!(names(&mixed, ""), ["/"]);
+        assert_eq!(names(&mixed, "/"), ["/skein/keys/", "/skein0"]);
     }
 
     #[test]

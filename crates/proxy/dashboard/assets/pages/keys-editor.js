@@ -1,34 +1,61 @@
-// Edits and restores keys: a draft, its preview, and the commit. Drafts are kept apart from the view, so they survive
-// a refresh, a refusal and a visit to another page.
+// Creates, edits, deletes and restores keys: a draft, its preview, and the commit. Drafts are kept apart from the view,
+// so they survive a refresh, a refusal and a visit to another page.
 
 /** @import { KeyPreview, KeySelection } from "../views.js" */
 import { h } from "../dom.js";
 import * as format from "../format.js";
-import { redraw, reload } from "../router.js";
+import { navigate, redraw, reload, url } from "../router.js";
 import { card, message, notice, omitted } from "../widgets.js";
 import { keyChange } from "./keys-change.js";
 
 /**
  * @typedef {{ key_base64: string, mod_revision: number, text: string }} Edit
+ * @typedef {{ key: string, text: string }} Create
+ * @typedef {{ key_base64: string, mod_revision: number }} Delete
  * @typedef {KeySelection & { revision: number }} Restore
- * @typedef {{ edit?: Edit, restore?: Restore, preview?: KeyPreview, error?: string, isBusy?: boolean }} Draft
+ * @typedef {object} Draft
+ * @property {{ create?: Create, edit?: Edit, delete?: Delete, restore?: Restore }} action Has exactly one of these.
+ * @property {string} title
+ * @property {string} [next] The URL to show after the commit, if it is another one.
+ * @property {KeyPreview} [preview]
+ * @property {string} [error]
+ * @property {boolean} [isBusy]
  */
+
+/** Keeps a browser, and a phone's keyboard, from changing what is typed. */
+const VERBATIM = { autocomplete: "off", autocapitalize: "off", autocorrect: "off", spellcheck: "false" };
 
 /** By the URL at which they were started. @type {Map<string, Draft>} */
 const drafts = new Map();
-/** The last commit. @type {{ href: string, revision: number } | null} */
+/** The last commit. @type {{ href: string, text: string } | null} */
 let committed = null;
+
+/** @param {string} prefix */
+export function startCreate(prefix) {
+  drafts.set(location.href, { action: { create: { key: prefix, text: "" } }, title: "New key" });
+  redraw();
+  document.getElementById("name")?.focus();
+}
 
 /** @param {Edit} edit */
 export function startEdit(edit) {
-  drafts.set(location.href, { edit });
+  drafts.set(location.href, { action: { edit }, title: "Edit the value" });
   redraw();
   document.getElementById("draft")?.focus();
 }
 
+/** @param {Delete} key @param {string} next The URL of its folder. */
+export function startDelete(key, next) {
+  startWithPreview({ action: { delete: key }, title: "Delete this key?", next });
+}
+
 /** @param {Restore} restore */
 export function startRestore(restore) {
-  const draft = { restore };
+  startWithPreview({ action: { restore }, title: `Restore to revision ${restore.revision}` });
+}
+
+/** @param {Draft} draft */
+function startWithPreview(draft) {
   drafts.set(location.href, draft);
   scrollTo(0, 0);
   requestPreview(draft);
@@ -37,7 +64,7 @@ export function startRestore(restore) {
 /** Reports the last commit, until the user goes on to something else. */
 export function outcome() {
   if (committed?.href !== location.href || drafts.has(location.href)) committed = null;
-  const content = committed && notice("ok", `Committed as revision ${committed.revision}.`);
+  const content = committed && notice("ok", committed.text);
   return content && h("div", { key: "outcome", role: "status" }, content);
 }
 
@@ -45,31 +72,38 @@ export function outcome() {
 export function editor() {
   const draft = drafts.get(location.href);
   if (!draft) return null;
-  const { edit, restore, preview, error, isBusy } = draft;
-  const button = (/** @type {string} */ label, /** @type {() => unknown} */ action) => {
+  const { action, title, preview, error, isBusy } = draft;
+  const typed = action.create ?? action.edit;
+  const button = (/** @type {string} */ label, /** @type {() => unknown} */ run, props = {}) => {
     const onclick = (/** @type {MouseEvent} */ event) => {
       // The second half of a double click on Preview must not commit.
-      if (event.detail <= 1) action();
+      if (event.detail <= 1) run();
       redraw();
     };
-    return h("button.button", { key: label, id: label.toLowerCase(), disabled: isBusy, onclick }, label);
+    return h("button.button", { key: label, id: label.toLowerCase(), disabled: isBusy, onclick, ...props }, label);
   };
+  const cancel = () => {
+    drafts.delete(location.href);
+    // The error may mean that the view is out of date.
+    if (error) reload();
+  };
+  const [confirm, tone] = action.delete ? ["Delete key", "primary danger"] : ["Commit", "primary"];
   const aside = h(
     "div.links",
     {},
-    button("Cancel", () => drafts.delete(location.href)),
-    preview && edit && button("Back", () => delete draft.preview),
+    button("Cancel", cancel),
+    preview && typed && button("Back", () => delete draft.preview),
     !preview && button("Preview", () => requestPreview(draft)),
-    preview && preview.writes > 0 && button("Commit", () => commit(draft, preview.id)),
+    preview && preview.writes > 0 && button(confirm, () => commit(draft, preview.id), { id: "commit", class: tone }),
   );
   const body = h(
     "div.body",
     {},
     error && h("div", { key: "error", role: "alert" }, notice("bad", message(error))),
     preview?.warning && notice("warn", message(preview.warning)),
-    preview ? h("p", {}, summary(preview)) : edit && textField(edit, isBusy),
+    !preview && action.create && nameField(action.create, isBusy),
+    preview ? h("p", {}, summary(preview)) : typed && textField(typed, isBusy),
   );
-  const title = restore ? `Restore to revision ${restore.revision}` : "Edit the value";
   const rest = preview && omitted(preview.writes - preview.changes.length, "To see all, use skein kv restore.");
   return [card({ title, aside }, body, preview?.changes.map(keyChange), rest)];
 }
@@ -77,19 +111,27 @@ export function editor() {
 /** @param {KeyPreview} preview */
 function summary({ writes, deletes }) {
   if (writes === 0) return "Nothing would change.";
+  if (writes === 1) return `This ${deletes > 0 ? "deletes" : "writes"} 1 key.`;
   return `This writes ${format.plural(writes - deletes, "key")} and deletes ${format.whole(deletes)}.`;
 }
 
-/** @param {Edit} edit @param {boolean | undefined} readonly */
-function textField(edit, readonly) {
-  const oninput = (/** @type {{ target: HTMLTextAreaElement }} */ event) => (edit.text = event.target.value);
-  const props = { id: "draft", rows: 18, "aria-label": "Value", autocomplete: "off", spellcheck: "false" };
-  return h("textarea", { ...props, value: edit.text, readonly, oninput });
+/** @param {Create} create @param {boolean | undefined} readonly */
+function nameField(create, readonly) {
+  const oninput = (/** @type {{ target: HTMLInputElement }} */ event) => (create.key = event.target.value);
+  const input = h("input", { ...VERBATIM, id: "name", value: create.key, readonly, oninput });
+  return h("label.field", { key: "name" }, "Name", input);
+}
+
+/** @param {{ text: string }} typed @param {boolean | undefined} readonly */
+function textField(typed, readonly) {
+  const oninput = (/** @type {{ target: HTMLTextAreaElement }} */ event) => (typed.text = event.target.value);
+  const input = h("textarea", { ...VERBATIM, id: "draft", rows: 14, value: typed.text, readonly, oninput });
+  return h("label.field", { key: "value" }, "Value", input);
 }
 
 /** @param {Draft} draft */
 async function requestPreview(draft) {
-  draft.preview = await send(draft, { edit: draft.edit, restore: draft.restore }, "nothing was written");
+  draft.preview = await send(draft, draft.action, "nothing was written");
   redraw();
 }
 
@@ -98,12 +140,13 @@ async function commit(draft, id) {
   const { href } = location;
   const result = await send(draft, { commit: { id } }, "check in the history whether the change was written");
   delete draft.preview;
-  if (result) {
-    drafts.delete(href);
-    committed = { href, revision: result.revision };
-  }
-  if (result && href === location.href) reload();
-  else redraw();
+  if (result) drafts.delete(href);
+  if (!result || href !== location.href) return redraw();
+  const { create, delete: deleted } = draft.action;
+  navigate(create ? url("keys", { key: create.key, value: "true" }) : (draft.next ?? href));
+  const text = `${deleted ? "The key is deleted. " : ""}Committed as revision ${result.revision}.`;
+  committed = { href: location.href, text };
+  reload();
 }
 
 /**

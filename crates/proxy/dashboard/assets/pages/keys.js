@@ -1,33 +1,37 @@
 // The store's keys: the folders and keys with a prefix, the matches of a search, a history, or one key.
 
-/** @import { Key, KeyListing, KeyName, KeyRow, KeyValue, Keys } from "../views.js" */
+/** @import { Key, KeyListing, KeyName, KeyRow, KeyValue, Keys, LastChange } from "../views.js" */
 import { h } from "../dom.js";
 import * as format from "../format.js";
 import { icon } from "../icons.js";
 import { navigate, url, urlWith } from "../router.js";
-import { card, detail, empty, facts, link, message, table } from "../widgets.js";
+import { card, detail, empty, facts, link, message, table, time } from "../widgets.js";
 import { target } from "./keys-change.js";
-import { editor, outcome, startEdit } from "./keys-editor.js";
+import { editor, outcome, startCreate, startDelete, startEdit } from "./keys-editor.js";
 import { historyCards } from "./keys-history.js";
 
 /** How much of a name that is too long to open is shown. */
 const EXCERPT_LENGTH = 100;
 /** The parameters that select a prefix or a key. */
 const SELECTORS = ["prefix", "prefix_base64", "key", "key_base64"];
+const PARAMETERS = [...SELECTORS, "from_base64", "from_revision", "value", "search", "history"];
 
 /** @type {import("../page.js").Page<Keys>} */
 export const keys = {
   title: "Keys",
-  summary: "The keys that your login may read; reload to see changes",
+  summary: "The keys you may read; reload to see changes",
   isStatic: true,
-  parameters: [...SELECTORS, "from_base64", "from_revision", "value", "search", "history"],
+  query: (parameters) =>
+    new URLSearchParams([...[...parameters].filter(([name]) => PARAMETERS.includes(name)), ["summary", "true"]]),
   controls: (parameters) => [form(parameters), searchForm(parameters), tabs(parameters)],
   render({ path, listing, matches, key, history, can_edit, origin }, parameters) {
     const isContinued = parameters.has("from_base64");
+    const onclick = () => startCreate(parameters.get("prefix") ?? "");
+    const create = can_edit && h("button.button", { id: "create", onclick }, icon("plus"), "New key");
     const content = editor() ?? [
-      listing && listingCard(listing, isContinued, "key"),
-      matches && listingCard(matches, isContinued, "matching key"),
-      key && keyCards(key, path[path.length - 1]),
+      listing && listingCard(listing, { isContinued, noun: "key", aside: create }, origin.time_ms),
+      matches && listingCard(matches, { isContinued, noun: "matching key" }, origin.time_ms),
+      key && keyCards(key, path, origin.time_ms),
       history && historyCards(history, can_edit, origin.time_ms),
     ];
     return [breadcrumbs(path), outcome(), ...content];
@@ -42,7 +46,8 @@ function selection(parameters) {
 /** Shown without data too, because a deleted key has only a history. @param {URLSearchParams} parameters */
 function tabs(parameters) {
   const tab = (/** @type {string} */ text, /** @type {string | null} */ history) => {
-    const href = url("keys", { ...selection(parameters), history });
+    const value = !history && (parameters.has("key") || parameters.has("key_base64")) ? "true" : null;
+    const href = url("keys", { ...selection(parameters), history, value });
     return h("a", { href, "aria-current": parameters.get("history") === history && "true" }, text);
   };
   return h("div.choice", { role: "group", "aria-label": "View" }, tab("Current", null), tab("History", "true"));
@@ -71,7 +76,8 @@ function form(parameters) {
   const onsubmit = (/** @type {SubmitEvent} */ event) => {
     event.preventDefault();
     const text = String(new FormData(/** @type {HTMLFormElement} */ (event.target)).get("text"));
-    navigate(url("keys", { [event.submitter?.getAttribute("name") ?? "prefix"]: text }));
+    const isKey = event.submitter?.getAttribute("name") === "key";
+    navigate(url("keys", isKey ? { key: text, value: "true" } : { prefix: text }));
   };
   const input = h("input", {
     id: "search",
@@ -86,8 +92,8 @@ function form(parameters) {
     "form.key-search",
     { onsubmit },
     h("label.search", {}, icon("explain"), input, h("kbd", { "aria-hidden": "true" }, "/")),
-    h("button.button", { name: "prefix" }, "List prefix"),
-    h("button.button", { name: "key" }, "Open key"),
+    h("button.button", { name: "prefix" }, "List"),
+    h("button.button", { name: "key" }, "Open"),
   );
 }
 
@@ -99,40 +105,64 @@ function breadcrumbs(path) {
   return path.length > 0 && h("p.key-path", {}, link("keys", {}, "All keys"), parts);
 }
 
-/** @param {KeyListing} listing @param {boolean} isContinued @param {string} noun */
-function listingCard({ rows, count, next_base64 }, isContinued, noun) {
+/**
+ * @param {KeyListing} listing
+ * @param {{ isContinued: boolean, noun: string, aside?: import("../dom.js").Content }} head
+ * @param {number} nowMs
+ */
+function listingCard({ rows, count, next_base64 }, { isContinued, noun, aside }, nowMs) {
   const pages = [
     isContinued && h("a", { key: "first", href: urlWith({ from_base64: null }) }, "First page"),
     next_base64 && h("a", { href: urlWith({ from_base64: next_base64 }), onclick: () => scrollTo(0, 0) }, "Next page"),
   ];
-  const body = table(rows, (row) => `${row.kind} ${row.name.base64}`, [
-    { title: "Name", cell: rowName },
-    { title: "Version", class: "number", cell: (row) => row.details?.version },
-    { title: "Create revision", class: "number", cell: (row) => row.details?.create_revision },
-    { title: "Mod revision", class: "number", cell: (row) => row.details?.mod_revision },
-    { title: "Lease", class: "number", cell: (row) => row.details?.lease && h("code", {}, row.details.lease) },
-  ]);
+  /** @type {import("../widgets.js").Column<KeyRow>[]} */
+  const columns = [{ title: "Name", cell: rowName }];
+  if (rows.some((row) => row.summary)) columns.push({ title: "Value", class: "excerpt", cell: rowValue });
+  if (rows.some((row) => row.summary?.changed)) {
+    columns.push({ title: "Changed", class: "narrow quiet", cell: (row) => lastChange(row.summary?.changed, nowMs) });
+  }
+  const body = table(rows, (row) => `${row.kind} ${row.name.base64}`, columns);
   const none = isContinued ? "This is the end of the list" : `No ${noun}s have this prefix`;
+  const hint = isContinued || noun !== "key" || aside ? "" : "Add one with `skein put`, or use `skein ui --edit`.";
   return card(
-    { title: format.plural(count, isContinued ? `more ${noun}` : noun) },
-    rows.length > 0 ? body : empty(next_base64 ? "None so far; the next page searches further" : none),
+    { title: format.plural(count, isContinued ? `more ${noun}` : noun), aside },
+    rows.length > 0 ? body : empty(next_base64 ? "None so far; the next page searches further" : none, hint),
     pages.some(Boolean) && h("p.omitted.links", {}, pages),
   );
 }
 
 /** @param {KeyRow} row */
-function rowName({ kind, name }) {
+function rowName({ kind, name, details }) {
   if (kind === "too_long") {
     return [`${name.label.slice(0, EXCERPT_LENGTH)}…`, detail(message("Too long to open; use `skein get --prefix`."))];
   }
-  const href = url("keys", target(kind === "folder" ? "prefix" : "key", name));
+  const href = url("keys", kind === "folder" ? target("prefix", name) : { ...target("key", name), value: "true" });
   const label = name.label || h("em", {}, "the key with this folder's name");
-  return h("a.key-name", { href }, icon(kind === "folder" ? "folder" : "keys"), label);
+  const lease = details?.lease && h("span.chip", { title: `Lease ${details.lease}` }, icon("events"), "lease");
+  return h("a.key-name", { href }, icon(kind === "folder" ? "folder" : "keys"), label, lease);
 }
 
-/** @param {Key} key @param {KeyName} name */
-function keyCards({ version, create_revision, mod_revision, lease, ttl, value, editable_text, not_editable }, name) {
+/** @param {KeyRow} row */
+function rowValue({ summary }) {
+  if (!summary) return null;
+  const { kind, bytes, text } = summary;
+  if (text) return h("span.mono", {}, text);
+  const size = format.bytes(bytes);
+  const notes = { text: bytes > 0 ? "white space" : "empty", binary: `binary, ${size}`, large: size, hidden: "hidden" };
+  return h("em.quiet", {}, notes[kind]);
+}
+
+/** @param {LastChange | null | undefined} change @param {number} nowMs */
+function lastChange(change, nowMs) {
+  return change && [time(change.time_ms, nowMs), change.author && ` by ${change.author}`];
+}
+
+/** @param {Key} key @param {KeyName[]} path @param {number} nowMs */
+function keyCards(key, path, nowMs) {
+  const { version, create_revision, mod_revision, lease, ttl, value, editable_text, not_editable } = key;
+  const [name, folder] = [...path].reverse();
   const about = facts([
+    ["Changed", lastChange(key.changed, nowMs)],
     ["Version", version],
     ["Create revision", create_revision],
     ["Mod revision", mod_revision],
@@ -145,8 +175,11 @@ function keyCards({ version, create_revision, mod_revision, lease, ttl, value, e
   const onclick = () => startEdit({ key_base64: name.base64, mod_revision, text: editable_text ?? "" });
   const edit = editable_text !== undefined && h("button.button", { id: "edit", onclick }, "Edit");
   const reason = not_editable && h("p.omitted", { key: "reason" }, message(`${format.capitalized(not_editable)}.`));
-  const aside = h("div.links", {}, edit, toggle);
-  return [card({ title: "Key" }, about), card({ title: "Value", aside }, reason, value && valueText(value))];
+  const next = url("keys", folder && target("prefix", folder));
+  const confirm = () => startDelete({ key_base64: name.base64, mod_revision }, next);
+  const remove = key.can_delete && h("button.button.danger", { id: "delete", onclick: confirm }, "Delete");
+  const aside = h("div.links", {}, toggle, edit, remove);
+  return [card({ title: "Value", aside }, reason, value && valueText(value)), card({ title: "Details" }, about)];
 }
 
 /** @param {KeyValue} value */

@@ -77,12 +77,23 @@ function tile({ title, tone, href }, figure, note) {
 }
 
 /** @param {Overview} data */
-function quorumTile({ has_quorum, failure_tolerance: left, voters, leader }) {
-  const head = { title: "Quorum", href: "doctor" };
-  if (!has_quorum) return tile({ ...head, tone: "bad" }, "Lost", "Writes fail; the proxies keep serving");
-  const figure = left === null ? "Available" : `${format.plural(left, "failure")} left`;
-  const note = `${format.plural(voters, "voter")}, led by ${leader ?? "no node"}`;
-  return tile({ ...head, tone: left === 0 && voters > 1 ? "warn" : "ok" }, figure, note);
+function quorumTile({ has_quorum, failure_tolerance: spare, voters, leader, nodes }) {
+  const head = (/** @type {Tone} */ tone) => ({ title: "Quorum", href: "doctor", tone });
+  const failed = ["down", "unhealthy"].flatMap((state) => {
+    const names = nodes.filter((node) => node.role !== "agent" && node.state === state).map((node) => node.name);
+    return names.length > 0 ? `${format.some(names, 3)} ${names.length > 1 ? "are" : "is"} ${state}` : [];
+  });
+  if (!has_quorum) {
+    const note = [...failed, "Reads and writes of keys fail; the proxies keep serving"].join(". ");
+    return tile(head("bad"), "No quorum", note);
+  }
+  const note = [`${format.plural(voters, "server")}, led by ${leader ?? "no node"}`, ...failed].join("; ");
+  if (spare === null) return tile(head("idle"), "Available", "The members are not known yet");
+  if (voters === 1) return tile(head("info"), "One server: survives no failure", "Three servers survive 1 failure");
+  if (voters === 2) return tile(head("warn"), "Two servers: both must run", `${note}. Add a third server`);
+  const survives = `survives ${spare > 0 ? format.plural(spare, "failure") : "no further failure"}`;
+  const isWhole = spare >= Math.floor((voters - 1) / 2);
+  return tile(head(isWhole ? "ok" : "warn"), `${isWhole ? "Healthy" : "Degraded"}: ${survives}`, note);
 }
 
 /** @param {Overview} data */
