@@ -1,11 +1,14 @@
 //! Command output: results on standard output, progress and errors on standard error.
 //!
-//! Each command provides a [`Report`], which is written as text, JSON or YAML.
+//! Each command provides a [`Report`], which is written as text, JSON or YAML. One with tables,
+//! states or diffs provides a [`StyledReport`] instead.
 
 pub mod age;
 pub mod escape;
 pub mod key_value;
 pub mod table;
+mod terminal;
+mod wrap;
 mod writer;
 pub mod yaml;
 
@@ -14,7 +17,9 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use self::writer::{JsonWriter, TextWriter};
+pub use self::terminal::Terminal;
+use self::writer::JsonWriter;
+pub use self::writer::TextWriter;
 use crate::error::{CommandError, DiagnosticLine, ErrorKind};
 
 /// The output format.
@@ -41,24 +46,55 @@ pub trait Report: Serialize {
     }
 }
 
+/// A [`Report`] whose text form adapts to a terminal.
+pub trait StyledReport: Serialize {
+    /// Writes the text form, as [`Report::text`] does.
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()>;
+
+    /// Writes the YAML form.
+    fn yaml(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
+        yaml::write(self, out)
+    }
+}
+
+impl<R: Report> StyledReport for R {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
+        Report::text(self, out)
+    }
+
+    fn yaml(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
+        Report::yaml(self, out)
+    }
+}
+
 /// The output streams of a command.
 pub struct Output<'a> {
     format: Format,
     out: Box<dyn Write + 'a>,
     err: Box<dyn Write + 'a>,
-    err_is_terminal: bool,
-    out_is_terminal: bool,
+    out_terminal: Option<Terminal>,
+    /// Measures `err`, which may be resized during a wait. `None` if it can have no progress line.
+    progress_width: Option<fn() -> usize>,
+    shows_progress: bool,
 }
 
 impl Output<'static> {
     /// Writes to the process's standard output and standard error.
     pub fn standard(format: Format) -> Self {
-        let notes = io::stderr();
-        let watched = notes.is_terminal();
+        let has_progress =
+            format != Format::Json && io::stderr().is_terminal() && !terminal::is_dumb();
         Self {
-            err_is_terminal: watched,
-            out_is_terminal: io::stdout().is_terminal(),
-            ..Self::new(format, io::BufWriter::new(io::stdout()), notes)
+            out_terminal: Terminal::of(io::stdout()),
+            progress_width: has_progress.then_some(|| terminal::width(io::stderr())),
+            ..Self::new(format, io::BufWriter::new(io::stdout()), io::stderr())
+        }
+    }
+
+    /// Writes a plan for approval to standard error, since standard output is for the result alone.
+    pub fn preview() -> Self {
+        Self {
+            out_terminal: Terminal::of(io::stderr()),
+            ..Self::new(Format::Text, io::stderr(), io::sink())
         }
     }
 }
@@ -70,8 +106,9 @@ impl<'a> Output<'a> {
             format,
             out: Box::new(out),
             err: Box::new(notes),
-            err_is_terminal: false,
-            out_is_terminal: false,
+            out_terminal: None,
+            progress_width: None,
+            shows_progress: false,
         }
     }
 
@@ -82,14 +119,20 @@ impl<'a> Output<'a> {
 
     /// Whether results go to a terminal, not to a file or a pipe.
     pub fn is_terminal(&self) -> bool {
-        self.out_is_terminal
+        self.out_terminal.is_some()
+    }
+
+    /// Whether [`Self::progress`] shows anything.
+    pub fn has_progress_line(&self) -> bool {
+        self.progress_width.is_some()
     }
 
     /// Writes the result of a command.
-    pub fn show(&mut self, report: &impl Report) -> Result<(), CommandError> {
+    pub fn show(&mut self, report: &impl StyledReport) -> Result<(), CommandError> {
+        self.progress("");
         match self.format {
-            Format::Text => report.text(&mut TextWriter(&mut self.out))?,
-            Format::Yaml => report.yaml(&mut TextWriter(&mut self.out))?,
+            Format::Text => report.text(&mut TextWriter::new(&mut self.out, self.out_terminal))?,
+            Format::Yaml => report.yaml(&mut TextWriter::new(&mut self.out, None))?,
             Format::Json => {
                 serde_json::to_writer_pretty(JsonWriter(&mut self.out), report)
                     .map_err(io::Error::from)?;
@@ -100,12 +143,13 @@ impl<'a> Output<'a> {
     }
 
     /// Writes and flushes one result of a stream. In JSON, each is one line.
-    pub fn stream(&mut self, report: &impl Report) -> Result<(), CommandError> {
+    pub fn stream(&mut self, report: &impl StyledReport) -> Result<(), CommandError> {
+        self.progress("");
         match self.format {
-            Format::Text => report.text(&mut TextWriter(&mut self.out))?,
+            Format::Text => report.text(&mut TextWriter::new(&mut self.out, self.out_terminal))?,
             Format::Yaml => {
                 self.out.write_all(b"---\n")?;
-                report.yaml(&mut TextWriter(&mut self.out))?;
+                report.yaml(&mut TextWriter::new(&mut self.out, None))?;
             }
             Format::Json => {
                 serde_json::to_writer(JsonWriter(&mut self.out), report)
@@ -118,6 +162,7 @@ impl<'a> Output<'a> {
 
     /// Writes bytes unchanged in any format: a schema, a raw value or a completion script.
     pub fn raw(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
+        self.progress("");
         self.out.write_all(bytes)?;
         Ok(self.out.flush()?)
     }
@@ -125,23 +170,42 @@ impl<'a> Output<'a> {
     /// Writes a progress message, except in JSON mode. Write errors are ignored.
     pub fn note(&mut self, line: &str) {
         if self.format != Format::Json {
+            self.progress("");
             // One write, because the command of `skein run` shares standard error.
             let line = format!("{}\n", escape::inline(line));
             let _ = self.err.write_all(line.as_bytes());
         }
     }
 
-    /// Replaces the progress line, or clears it if `line` is empty. Does nothing unless standard
-    /// error is a terminal.
+    /// Replaces the progress line, or clears it if `line` is empty, as any other output does. Does
+    /// nothing unless standard error is a terminal.
     pub fn progress(&mut self, line: &str) {
-        if self.format != Format::Json && self.err_is_terminal {
-            let _ = write!(self.err, "\r\x1b[K{}", escape::inline(line));
+        let Some(width) = self.progress_width else {
+            return;
+        };
+        if self.shows_progress || !line.is_empty() {
+            let line = escape::inline(line);
+            // A line that wraps cannot be overwritten.
+            let line = wrap::truncate(&line, width() - 1);
+            let _ = self.err.write_all(format!("\r\x1b[K{line}").as_bytes());
             let _ = self.err.flush();
+        }
+        self.shows_progress = !line.is_empty();
+    }
+
+    /// Reports a step that the next one makes obsolete: as the progress line if there is one, and
+    /// otherwise as a note.
+    pub fn step(&mut self, line: &str) {
+        if self.has_progress_line() {
+            self.progress(line);
+        } else {
+            self.note(line);
         }
     }
 
     /// Reports the error, if any, and returns the exit code.
     pub fn finish(&mut self, result: Result<(), CommandError>) -> ExitCode {
+        self.progress("");
         let Err(error) = result else {
             return ExitCode::SUCCESS;
         };
@@ -198,10 +262,10 @@ impl<'a> ErrorReport<'a> {
 }
 
 /// Renders a report in both formats, for tests.
-pub fn rendered(report: &impl Report) -> (String, serde_json::Value) {
+pub fn rendered(report: &impl StyledReport) -> (String, serde_json::Value) {
     let mut text = Vec::new();
     report
-        .text(&mut TextWriter(&mut text))
+        .text(&mut TextWriter::new(&mut text, None))
         .expect("a write to memory");
     (
         String::from_utf8(text).expect("reports are UTF-8"),
@@ -294,6 +358,23 @@ mod tests {
         assert!(notes.is_empty());
         Output::new(Format::Text, io::sink(), &mut notes).note("working");
         assert_eq!(notes, b"working\n");
+    }
+
+    #[test]
+    fn the_progress_line_never_wraps_and_is_cleared_by_what_follows() {
+        let mut notes = Vec::new();
+        let mut output = Output {
+            progress_width: Some(|| 16),
+            ..Output::new(Format::Text, io::sink(), &mut notes)
+        };
+        output.step("größer als die Zeile");
+        output.note("a");
+        output.note("b");
+        output.step("c");
+        output.finish(Ok(()));
+        drop(output);
+        let expected = "\r\x1b[Kgrößer als die \r\x1b[Ka\nb\n\r\x1b[Kc\r\x1b[K";
+        assert_eq!(String::from_utf8(notes).unwrap(), expected);
     }
 
     #[test]

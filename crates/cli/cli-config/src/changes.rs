@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use cli_base::error::CommandError;
+use cli_base::output::TextWriter;
 use control_api::v1;
 use line_diff::changed_lines;
 use serde::Serialize;
@@ -141,7 +142,7 @@ impl Change {
     }
 
     /// Writes that line, followed by a diff of the resource's YAML.
-    pub(crate) fn write_diff(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn write_diff(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         self.write_line(out)?;
         let by_line = |mut value: Value| {
             proxy_config::settings::split_escaped_lines(&mut value);
@@ -149,7 +150,7 @@ impl Change {
         };
         let yaml = |value: &Option<Value>| value.clone().map(by_line).unwrap_or_default();
         for line in changed_lines(&yaml(&self.before), &yaml(&self.after)) {
-            writeln!(out, "    {line}")?;
+            out.diff_line("    ", &line)?;
         }
         Ok(())
     }
@@ -217,7 +218,9 @@ mod tests {
 
     fn diff_text(change: &Change) -> String {
         let mut out = Vec::new();
-        change.write_diff(&mut out).unwrap();
+        change
+            .write_diff(&mut TextWriter::new(&mut out, None))
+            .unwrap();
         String::from_utf8(out).unwrap()
     }
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use cli_base::client::changes;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
-use cli_base::output::{Output, Report};
+use cli_base::output::{Output, StyledReport, TextWriter};
 use control_api::change;
 use model::CONFIG_PREFIX;
 use proxy_config::resource::Spec;
@@ -235,8 +235,8 @@ struct DiffReport {
     warnings: Vec<DiagnosticLine>,
 }
 
-impl Report for DiffReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for DiffReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         for change in &self.changes {
             change.write_diff(out)?;
         }

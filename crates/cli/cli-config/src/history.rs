@@ -6,7 +6,7 @@ use cli_base::client::history;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report, age, yaml};
+use cli_base::output::{Output, StyledReport, TextWriter, age, yaml};
 use control_api::change::{self, Origin};
 use control_api::v1;
 use serde::{Serialize, Serializer};
@@ -24,7 +24,7 @@ Examples:
   skein config history --namespace shop
   skein config history --local --data-dir /var/lib/skein
 
-A version's number is the config revision that `skein status` shows.")]
+`skein status` shows the number of the newest version. Piped output calls it the config revision.")]
 pub struct History {
     /// List only the newest N versions
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -226,8 +226,8 @@ struct HistoryReport {
     versions: Vec<Version>,
 }
 
-impl Report for HistoryReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for HistoryReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let mut table = Table::new(&["VERSION", "TIME (UTC)", "AUTHOR", "CHANGES", "MESSAGE"]);
         for version in &self.versions {
             table.row([
@@ -258,7 +258,7 @@ impl Difference {
         })
     }
 
-    fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+    fn write(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         for change in &self.changes {
             change.write_diff(out)?;
         }
@@ -279,8 +279,8 @@ struct ShowReport {
     config: Option<Vec<Value>>,
 }
 
-impl Report for ShowReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for ShowReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let Some(config) = &self.config else {
             self.version.write_header("", out)?;
             writeln!(out)?;
@@ -290,7 +290,7 @@ impl Report for ShowReport {
         out.write_all(manifest::stream(config).as_bytes())
     }
 
-    fn yaml(&self, out: &mut dyn Write) -> io::Result<()> {
+    fn yaml(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         match self.config {
             Some(_) => self.text(out),
             None => yaml::write(self, out),
@@ -313,8 +313,8 @@ impl DiffReport {
     }
 }
 
-impl Report for DiffReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for DiffReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         self.difference.write(out)
     }
 }

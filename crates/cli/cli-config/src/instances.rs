@@ -91,9 +91,12 @@ impl InstanceWait<'_> {
             let (current, all) = (progress.current, progress.all);
             if all > 0 && (Some(current) > most || verdict == Verdict::Done) {
                 (most, advanced_at) = (Some(current), Instant::now());
-                output.note(&format!(
-                    "{service}: {current} of {all} instances run the settings"
-                ));
+                let line = format!("{service}: {current} of {all} instances run the settings");
+                if verdict == Verdict::Done {
+                    output.note(&line);
+                } else {
+                    output.step(&line);
+                }
             }
             let awaited = match verdict {
                 Verdict::Done => return Ok(()),

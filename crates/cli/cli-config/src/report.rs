@@ -6,7 +6,7 @@ pub(crate) mod impact;
 use std::io::{self, Write};
 
 use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
-use cli_base::output::Report;
+use cli_base::output::{StyledReport, TextWriter};
 use cli_observe::rollout::report::Rollout;
 use control_api::change;
 use mesh_report::impact::Impact;
@@ -167,7 +167,7 @@ impl ApplyReport {
     }
 
     /// Writes the diffs and side effects, for an operator to approve.
-    pub(crate) fn write_plan(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn write_plan(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         for change in self.changes.iter().filter(|change| change.has_effect()) {
             change.write_diff(out)?;
         }
@@ -199,8 +199,8 @@ impl ApplyReport {
     }
 }
 
-impl Report for ApplyReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for ApplyReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         for change in &self.changes {
             match self.is_committed() {
                 true => change.write_line(out)?,
@@ -213,7 +213,8 @@ impl Report for ApplyReport {
         }
         let prefix = if self.dry_run { "dry run at " } else { "" };
         let (revision, summary) = (self.config_revision, self.summary.line());
-        writeln!(out, "{prefix}config revision {revision}: {summary}")?;
+        let term = out.config_term();
+        writeln!(out, "{prefix}{term} {revision}: {summary}")?;
         match &self.applied {
             Some(applied) => writeln!(out, "{applied}"),
             None => Ok(()),

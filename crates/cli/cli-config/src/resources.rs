@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report};
+use cli_base::output::{Output, Report, StyledReport, TextWriter};
 use control_api::{change, v1};
 use model::CONFIG_PREFIX;
 use proxy_config::Kind;
@@ -218,7 +218,7 @@ impl Report for GetReport {
 
     fn yaml(&self, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "# mod_revision: {}", self.entry.mod_revision)?;
-        self.text(out)
+        Report::text(self, out)
     }
 }
 
@@ -263,8 +263,8 @@ impl ListReport {
     }
 }
 
-impl Report for ListReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for ListReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let mut table = Table::new(&["NAMESPACE", "KIND", "NAME", "REVISION"]);
         for listed in &self.resources {
             table.row([
@@ -301,7 +301,7 @@ impl Report for ExportReport {
     }
 
     fn yaml(&self, out: &mut dyn Write) -> io::Result<()> {
-        self.text(out)
+        Report::text(self, out)
     }
 }
 

@@ -1,14 +1,14 @@
 //! What all commands that change the config share: their options, approving a plan, and following
 //! the change to the nodes.
 
-use std::io::{self, Write};
+use std::io;
 use std::time::Duration;
 
 use cli_base::client::options::duration;
 use cli_base::client::session::Session;
 use cli_base::client::{changes, queue};
 use cli_base::error::CommandError;
-use cli_base::output::{Format, Output, Report};
+use cli_base::output::{Format, Output, StyledReport, TextWriter};
 use cli_base::prompt;
 use cli_observe::rollout::follow::follow;
 use cli_observe::rollout::report::{Rollout, confirmation_reminder};
@@ -232,8 +232,7 @@ pub(crate) async fn approve(
 ) -> Result<u64, CommandError> {
     let revision = plan.config_revision;
     if plan.has_effect() {
-        // Standard output is for the result alone.
-        let shown = Output::new(Format::Text, io::stderr(), io::sink()).show(&Plan(plan));
+        let shown = Output::preview().show(&Plan(plan));
         shown.map_err(|error| CommandError::failed(error.message))?;
         // The session keeps its connection and its certificate fresh while the user reads.
         let answer = tokio::task::spawn_blocking(|| prompt::confirm(question)).await;
@@ -284,8 +283,8 @@ async fn active_rollout(session: &Session) -> Option<Rollout> {
 #[derive(Serialize)]
 struct Plan(ApplyReport);
 
-impl Report for Plan {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for Plan {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         self.0.write_plan(out)
     }
 }

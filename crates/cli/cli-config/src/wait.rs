@@ -129,7 +129,7 @@ pub(crate) async fn wait(
             Ok(Progress::Waiting { behind, live }) => {
                 let note = format!("applied on {} of {live} nodes", live - behind.len());
                 if note != last_note {
-                    output.note(&note);
+                    output.step(&note);
                     last_note = note;
                 }
                 behind.join(", ")

@@ -9,7 +9,7 @@ use cli_base::client::identity::DEFAULT_DATA_DIR;
 use cli_base::client::options::variable;
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::table::Table;
-use cli_base::output::{Format, Output, Report, age};
+use cli_base::output::{Format, Output, Report, StyledReport, TextWriter, age};
 use cli_base::prompt;
 use node_config::safety::local::{
     LocalChange, LocalConfigError, LocalConfigs, LocalVersion, Unpinned, unpin,
@@ -195,8 +195,8 @@ struct HistoryReport {
     now: u64,
 }
 
-impl Report for HistoryReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for HistoryReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let mut table = Table::new(&["VERSION", "RESOURCES", "REPLACED", "STATE"]);
         for version in &self.versions {
             let states = [

@@ -1,13 +1,16 @@
 //! `skein doctor`: checks the health of the mesh, and names a remedy for each problem.
 
-use std::io::{self, Write};
+use std::io;
 
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::client::views::{ViewQuery, is_too_new};
 use cli_base::error::CommandError;
-use cli_base::output::{Output, Report, age};
+use cli_base::output::{Output, StyledReport, TextWriter, age};
 use mesh_report::view::{Doctor, Finding, Outcome, Problem, ViewName};
 use model::NodeName;
+
+/// The length of the longest label for an outcome.
+const OUTCOME_WIDTH: usize = 4;
 
 /// Check the quorum, nodes, traffic, disks, backups and certificates
 #[derive(Debug, clap::Args)]
@@ -73,8 +76,8 @@ impl DoctorCommand {
 #[derive(serde::Serialize)]
 struct DoctorReport<'a>(&'a Doctor);
 
-impl Report for DoctorReport<'_> {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for DoctorReport<'_> {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let widths = self.0.findings.iter().map(|it| it.check.len());
         let width = widths.max().unwrap_or(0);
         for finding in &self.0.findings {
@@ -86,15 +89,12 @@ impl Report for DoctorReport<'_> {
             };
             let node = finding.node.as_ref().map(|node| format!("{node}: "));
             let (check, node) = (&finding.check, node.unwrap_or_default());
-            writeln!(
-                out,
-                "{outcome:4}  {check:width$}  {node}{}",
-                finding.message
-            )?;
+            let label = format!("{:1$}  {check:width$}  ", "", OUTCOME_WIDTH - outcome.len());
+            out.item(outcome, &label, &format!("{node}{}", finding.message))?;
             let remedy = finding.remedy.iter().map(|it| format!("remedy: {it}"));
             let details = self.problem(finding).into_iter().flat_map(details);
             for line in remedy.chain(details) {
-                writeln!(out, "{:4}  {:width$}  {line}", "", "")?;
+                out.item("", &format!("{0:OUTCOME_WIDTH$}  {0:width$}  ", ""), &line)?;
             }
         }
         Ok(())

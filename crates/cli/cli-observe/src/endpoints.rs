@@ -1,12 +1,12 @@
 //! `skein endpoints`: the health of every endpoint, with each prober's verdict.
 
-use std::io::{self, Write};
+use std::io;
 
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::client::views::{ViewQuery, note_missing_nodes, parse_limit, qualified, short_name};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report};
+use cli_base::output::{Output, StyledReport, TextWriter};
 use mesh_report::view::{EndpointRow, EndpointState, Endpoints, ViewName};
 use serde::Serialize;
 
@@ -66,8 +66,8 @@ impl MeshCommand for EndpointsCommand {
 #[serde(transparent)]
 struct EndpointsReport(Endpoints);
 
-impl Report for EndpointsReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for EndpointsReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let mut table = Table::new(&[
             "CLUSTER",
             "ADDRESS",

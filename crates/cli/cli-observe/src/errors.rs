@@ -10,7 +10,7 @@ use cli_base::client::views::{
 };
 use cli_base::error::{CommandError, DiagnosticLine};
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report, age};
+use cli_base::output::{Output, StyledReport, TextWriter, age};
 use mesh_report::view::{ErrorRow, Errors, ViewName};
 use serde::Serialize;
 
@@ -100,8 +100,8 @@ struct ErrorsReport {
     shows_details: bool,
 }
 
-impl Report for ErrorsReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for ErrorsReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         if self.view.requests.is_empty() {
             return writeln!(out, "no recent failures");
         }

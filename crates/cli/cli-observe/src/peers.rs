@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::SystemTime;
 
+use cli_base::client::quorum;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report, age};
+use cli_base::output::{Output, StyledReport, TextWriter, age};
 use control_api::v1;
 use model::{MeshId, NodeId};
 use serde::Serialize;
@@ -23,8 +24,10 @@ pub struct Peers {}
 
 impl MeshCommand for Peers {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let peers = session.peers().await?;
+        quorum::note_loss(session.store(), output).await;
         output.show(&PeersReport::new(
-            session.peers().await?,
+            peers,
             age::unix_seconds(SystemTime::now()),
         ))
     }
@@ -99,8 +102,9 @@ impl PeersReport {
     }
 }
 
-impl Report for PeersReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for PeersReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
+        out.wrap_lines();
         let mut table = Table::new(&[
             "PEER", "ID", "LIVENESS", "SINCE", "GOSSIP", "VERSION", "ZONE", "ROLES", "CONFIG",
             "LOAD",

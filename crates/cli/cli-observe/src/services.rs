@@ -6,7 +6,7 @@ use cli_base::client::session::{MeshCommand, Session};
 use cli_base::client::views::{ViewQuery, note_missing_nodes, parse_limit, qualified, short_name};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report};
+use cli_base::output::{Output, StyledReport, TextWriter};
 use mesh_report::report::SettingsState;
 use mesh_report::view::{InstanceHealth, Instances, ServiceInstances, SettingsRow, ViewName};
 use serde::Serialize;
@@ -88,8 +88,8 @@ struct ServicesReport {
     lists_instances: bool,
 }
 
-impl Report for ServicesReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for ServicesReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let services = &self.view.services;
         match self.lists_instances {
             true => instance_table(services).write(out)?,

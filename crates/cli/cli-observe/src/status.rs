@@ -7,10 +7,11 @@ use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
 use cli_base::client::changes;
+use cli_base::client::quorum;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report, age};
+use cli_base::output::{Output, StyledReport, TextWriter, age};
 use control_api::{change, v1};
 use mesh_report::sites::SiteLoss;
 use mesh_report::view::Xds;
@@ -101,6 +102,9 @@ struct StatusReport {
     mesh_id: Option<MeshId>,
     leader: Option<String>,
     has_quorum: bool,
+    /// The cause and the remedies, if the voters are known.
+    #[serde(skip)]
+    quorum_loss: Option<String>,
     voters: Option<usize>,
     failure_tolerance: Option<usize>,
     config_revision: u64,
@@ -288,6 +292,7 @@ impl StatusReport {
         Self {
             voters: (!voters.is_empty()).then_some(voters.len()),
             failure_tolerance: control_api::failure_tolerance(&response, voters),
+            quorum_loss: quorum::loss_in(&response).as_ref().map(quorum::summary),
             mesh_id: (response.mesh_id != 0).then_some(MeshId(response.mesh_id)),
             leader: present(response.leader),
             has_quorum: response.has_quorum,
@@ -322,28 +327,32 @@ impl StatusReport {
         }
     }
 
-    fn heading(&self) -> String {
+    fn write_heading(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let Some(mesh_id) = self.mesh_id else {
-            return format!(
+            return writeln!(
+                out,
                 "no mesh yet: {} is waiting for --bootstrap-expect nodes",
                 self.reported_by
             );
         };
         let leader = self.leader.as_deref().unwrap_or("none");
-        let quorum = if self.has_quorum {
-            "quorum"
-        } else {
-            "NO QUORUM (writes fail until a majority of the voters is back; the proxy keeps \
-             serving)"
-        };
+        let (release, config) = (out.release_term(), out.config_term());
         let version = match &self.cluster_version {
-            Some(version) if self.downgrade => format!(", version {version} (downgrade)"),
-            Some(version) => format!(", version {version}"),
+            Some(version) if self.downgrade => format!(", {release} {version} (downgrade)"),
+            Some(version) => format!(", {release} {version}"),
             None => String::new(),
         };
-        format!(
-            "mesh {mesh_id}{version}, config revision {}, leader {leader}, {quorum}",
+        let start = format!(
+            "mesh {mesh_id}{version}, {config} {}, leader {leader}, ",
             self.config_revision
+        );
+        if self.has_quorum {
+            return out.state_line(&start, "quorum", "");
+        }
+        out.state_line(
+            &start,
+            "NO QUORUM",
+            " (reads and writes fail; the proxy keeps serving)",
         )
     }
 }
@@ -352,6 +361,9 @@ impl StatusReport {
     /// How many more failures the store survives, and which node reported all this.
     fn tolerance(&self) -> String {
         let source = format!("reported by {}", self.reported_by);
+        if let Some(loss) = &self.quorum_loss {
+            return format!("{loss}; {source}");
+        }
         let (Some(voters), Some(spare), true) =
             (self.voters, self.failure_tolerance, self.has_quorum)
         else {
@@ -417,9 +429,10 @@ impl Node {
     }
 }
 
-impl Report for StatusReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "{}", self.heading())?;
+impl StyledReport for StatusReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
+        out.wrap_lines();
+        self.write_heading(out)?;
         let headings = [
             "NODE",
             "ROLE",

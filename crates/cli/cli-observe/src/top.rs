@@ -7,7 +7,7 @@ use cli_base::client::session::{MeshCommand, Session};
 use cli_base::client::views::{ViewQuery, missing_nodes, note_missing_nodes, parse_limit};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Format, Output, Report, escape};
+use cli_base::output::{Format, Output, StyledReport, Terminal, TextWriter, escape};
 use mesh_report::view::{Top, ViewName};
 use serde::Serialize;
 
@@ -92,8 +92,11 @@ async fn redraw_forever(
         for line in stale.into_iter().chain(missing_nodes(&report.0.origin)) {
             writeln!(text, "{}", escape::inline(&line))?;
         }
-        report.text(&mut text)?;
-        output.raw(Screen::current().frame(&text).as_bytes())?;
+        let screen = Screen::current();
+        // A frame leaves the last column free, and is cut by characters, so it has no colour.
+        let terminal = Terminal::new(screen.columns - 1, false);
+        report.text(&mut TextWriter::new(&mut text, Some(terminal)))?;
+        output.raw(screen.frame(&text).as_bytes())?;
         let refresh = Duration::from_millis(report.0.origin.refresh_ms);
         tokio::time::sleep(refresh.clamp(REFRESH_MIN, REFRESH_MAX)).await;
         failure = query.send(session).await.map(|top| report.0 = top).err();
@@ -132,8 +135,9 @@ impl Screen {
 #[serde(transparent)]
 struct TopReport(Top);
 
-impl Report for TopReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for TopReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
+        out.wrap_lines();
         let Top { total, rows, .. } = &self.0;
         if rows.is_empty() && total.requests_per_second == 0.0 {
             return writeln!(out, "no recent traffic");
@@ -149,7 +153,6 @@ impl Report for TopReport {
         )?;
         writeln!(out)?;
         let kind = self.0.by.to_uppercase();
-        // The name comes last, so that a narrow terminal cuts no figure off.
         let headings = [
             "REQ/S",
             "ERRORS",
@@ -195,7 +198,7 @@ mod tests {
         let top = json!({"by": "route", "total": traffic, "rows": [row, row]});
         let mut text = Vec::new();
         let report = TopReport(serde_json::from_value(top).unwrap());
-        report.text(&mut text).unwrap();
+        report.text(&mut TextWriter::new(&mut text, None)).unwrap();
         let screen = Screen {
             rows: 5,
             columns: 42,

@@ -6,7 +6,7 @@ use cli_base::client::session::{MeshCommand, Session};
 use cli_base::client::views::{ViewQuery, note_missing_nodes, parse_limit};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report, age};
+use cli_base::output::{Output, StyledReport, TextWriter, age};
 use mesh_report::view::{ViewName, Xds, XdsClientState};
 use serde::Serialize;
 
@@ -52,8 +52,9 @@ pub(crate) async fn fetch(session: &Session, limit: u32) -> Result<Xds, CommandE
 #[derive(Serialize)]
 struct ClientsReport(Xds);
 
-impl Report for ClientsReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for ClientsReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
+        out.wrap_lines();
         write_clients(&self.0, out)?;
         for setting in self.0.unsupported.iter().filter(|it| !it.refuses) {
             writeln!(out, "warning: {}", setting.problem())?;
@@ -63,7 +64,7 @@ impl Report for ClientsReport {
 }
 
 /// Writes the section of `skein status`.
-pub(crate) fn write_summary(view: &Xds, out: &mut dyn Write) -> io::Result<()> {
+pub(crate) fn write_summary(view: &Xds, out: &mut TextWriter<'_>) -> io::Result<()> {
     let servers = view.servers.iter();
     let servers = servers.map(|it| format!("{} on {} ({})", it.clients, it.node, it.address));
     writeln!(out, "xDS clients: {}", Vec::from_iter(servers).join(", "))?;
@@ -76,7 +77,7 @@ pub(crate) fn write_summary(view: &Xds, out: &mut dyn Write) -> io::Result<()> {
     Ok(())
 }
 
-fn write_clients(view: &Xds, out: &mut dyn Write) -> io::Result<()> {
+fn write_clients(view: &Xds, out: &mut TextWriter<'_>) -> io::Result<()> {
     let mut table = Table::new(&[
         "CLIENT",
         "STATE",

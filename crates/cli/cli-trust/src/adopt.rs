@@ -7,7 +7,7 @@ use cli_base::client::options::duration;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report};
+use cli_base::output::{Output, StyledReport, TextWriter};
 use control_api::identity::adoption_client::AdoptionClient;
 use control_api::identity::{AdoptRequest, AdoptResponse};
 use mesh_identity::TrustDomain;
@@ -106,8 +106,8 @@ impl From<AdoptResponse> for AdoptReport {
     }
 }
 
-impl Report for AdoptReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for AdoptReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let domain = &self.trust_domain;
         if self.finished {
             writeln!(

@@ -9,7 +9,7 @@ use cli_base::client::runner::{Remote, run_local};
 use cli_base::client::session::{MeshCommand, Session, block_on};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report};
+use cli_base::output::{Output, Report, StyledReport, TextWriter};
 use control_api::identity::RotateCaRequest;
 use serde::Serialize;
 
@@ -181,8 +181,8 @@ struct Root {
     certificate: String,
 }
 
-impl Report for StatusReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for StatusReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let ttl = std::time::Duration::from_secs(self.certificate_ttl_seconds);
         writeln!(out, "trust domain:     {}", self.trust_domain)?;
         writeln!(out, "certificate TTL:  {}", proxy_config::Time(ttl))?;

@@ -7,7 +7,7 @@ use cli_base::client::options::OutputFlag;
 use cli_base::client::runner::run_local;
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report};
+use cli_base::output::{Output, Report, StyledReport, TextWriter};
 use mesh_identity::{Credentials, IdentityId, Role, TrustDomain};
 use model::{HostPort, NodeName};
 use serde::Serialize;
@@ -94,8 +94,8 @@ struct ListReport {
     contexts: Vec<Entry>,
 }
 
-impl Report for ListReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for ListReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let headings = [
             "CONTEXT",
             "CURRENT",

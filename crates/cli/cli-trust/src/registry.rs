@@ -8,7 +8,7 @@ use cli_base::client::runner::Remote;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report};
+use cli_base::output::{Output, Report, StyledReport, TextWriter};
 use control_api::identity::{IdentityInfo, ListIdentitiesRequest, RemoveIdentityRequest, Role};
 use serde::Serialize;
 
@@ -138,8 +138,8 @@ struct ListReport {
     identities: Vec<Entry>,
 }
 
-impl Report for ListReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for ListReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let mut table = Table::new(&["NAME", "ID", "ROLE", "CREATED", "TOKEN", "LABELS"]);
         for identity in &self.identities {
             table.row([

@@ -11,7 +11,7 @@ use cli_base::client::session::{MeshCommand, Session};
 use cli_base::client::token_source::{self, PREFIX};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report};
+use cli_base::output::{Output, Report, StyledReport, TextWriter};
 use control_api::identity::{
     CreateFleetTokenRequest, CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, TokenInfo,
     TokenState,
@@ -224,8 +224,8 @@ struct ListReport {
     tokens: Vec<Entry>,
 }
 
-impl Report for ListReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for ListReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let mut table = Table::new(&["ID", "ROLE", "STATE", "USED", "EXPIRES", "LABELS"]);
         for token in &self.tokens {
             table.row([

@@ -1,5 +1,7 @@
 //! Text from a node never reaches the terminal as control characters or as extra lines.
 
+mod layout;
+
 use control_api::v1;
 use serde_json::json;
 use tonic::Status;

@@ -165,7 +165,7 @@ async fn first_in_queue(
             None => "waiting for a server that has a quorum".to_owned(),
         };
         if has_moved {
-            output.note(&line);
+            output.step(&line);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -1,11 +1,11 @@
 //! `skein plugin list`: the plugins, and the resources that use each.
 
-use std::io::{self, Write};
+use std::io;
 
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report};
+use cli_base::output::{Output, StyledReport, TextWriter};
 use proxy_config::resource::Spec;
 use proxy_config::{Resource, parse_value};
 use serde::Serialize;
@@ -83,8 +83,8 @@ fn parse_if_relevant(kv: &KeyValue) -> Option<Resource> {
     is_relevant.then(|| parse_value(key, &kv.value).ok())?
 }
 
-impl Report for ListReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for ListReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let mut table = Table::new(&["NAMESPACE", "NAME", "SHA256", "SIZE", "USED BY"]);
         for plugin in &self.plugins {
             table.row([

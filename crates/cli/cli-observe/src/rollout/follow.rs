@@ -2,15 +2,13 @@
 //!
 //! The leader drives the roll-out, so ending the command does not affect it.
 
-use std::io;
 use std::time::{Duration, Instant};
 
 use cli_base::client::changes;
 use cli_base::client::session::Session;
 use cli_base::error::{CommandError, ErrorKind};
-use cli_base::output::{Output, escape};
+use cli_base::output::Output;
 use control_api::change::StageState;
-use rustix::termios::tcgetwinsize;
 
 use super::report::{Rollout, stage_state_label};
 
@@ -97,13 +95,11 @@ impl Narrator {
             Some(detail) if !detail.is_empty() => format!("  {detail}"),
             _ => format!("  {}", rollout.summary()),
         };
-        match tcgetwinsize(io::stderr()) {
-            Ok(size) => output.progress(&fit(&figures, size.ws_col)),
-            Err(_) if now - self.last_line_at >= FIGURES_INTERVAL => {
-                output.note(&figures);
-                self.last_line_at = now;
-            }
-            Err(_) => {}
+        if output.has_progress_line() {
+            output.progress(&figures);
+        } else if now - self.last_line_at >= FIGURES_INTERVAL {
+            output.note(&figures);
+            self.last_line_at = now;
         }
     }
 
@@ -125,13 +121,6 @@ impl Narrator {
         }
         lines
     }
-}
-
-/// Cuts `line` to the terminal's width, because a wrapped line cannot be overwritten.
-fn fit(line: &str, columns: u16) -> String {
-    // A terminal that does not know its size reports 0.
-    let width = usize::from(columns).checked_sub(1).unwrap_or(79);
-    escape::inline(line).chars().take(width).collect()
 }
 
 #[cfg(test)]
@@ -168,11 +157,5 @@ mod tests {
                 "stage 2 of 2 (some: n1) failed: 9 requests"
             ]
         );
-    }
-
-    #[test]
-    fn the_live_line_never_wraps() {
-        assert_eq!(fit("größer als", 7), "größer");
-        assert_eq!(fit(&"x".repeat(200), 0).len(), 79);
     }
 }

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::table::Table;
-use cli_base::output::{Report, age};
+use cli_base::output::{StyledReport, TextWriter, age};
 use control_api::change::{self, RolloutState, StageState};
 use serde::{Serialize, Serializer};
 
@@ -146,8 +146,9 @@ impl Rollout {
     }
 }
 
-impl Report for Rollout {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for Rollout {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
+        out.wrap_lines();
         writeln!(out, "{}", self.summary())?;
         let started = age::utc(self.started_unix_seconds);
         match self.author.as_str() {

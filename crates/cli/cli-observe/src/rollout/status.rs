@@ -6,7 +6,7 @@ use cli_base::client::changes;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report, age};
+use cli_base::output::{Output, StyledReport, TextWriter, age};
 use control_api::change;
 use serde::Serialize;
 
@@ -68,8 +68,8 @@ pub(super) struct StatusReport {
     pub(super) rollout: Option<Rollout>,
 }
 
-impl Report for StatusReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for StatusReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         match &self.rollout {
             Some(rollout) => rollout.text(out),
             None => writeln!(out, "no roll-out; start one with `skein apply --rollout`"),
@@ -83,8 +83,8 @@ struct ListReport {
     rollouts: Vec<Rollout>,
 }
 
-impl Report for ListReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for ListReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let mut table = Table::new(&["VERSION", "STATE", "STARTED (UTC)", "AUTHOR", "MESSAGE"]);
         for rollout in &self.rollouts {
             table.row([

@@ -2,12 +2,13 @@
 //! liveness.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io;
 
+use cli_base::client::quorum;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report};
+use cli_base::output::{Output, StyledReport, TextWriter};
 use control_api::identity::{IdentityInfo, Role};
 use model::NodeId;
 use serde::Serialize;
@@ -33,6 +34,7 @@ impl MeshCommand for Members {
         let status = session.store().status().await?;
         let others = identities::non_members(session, &members).await?;
         let agents = others.into_iter().filter(|it| it.role() == Role::Agent);
+        quorum::note_loss(session.store(), output).await;
         output.show(&MembersReport {
             agents: agents.map(AgentLine::from).collect(),
             ..MembersReport::new(members, status.leader, status.raft_term)
@@ -96,8 +98,8 @@ impl MembersReport {
     }
 }
 
-impl Report for MembersReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for MembersReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let mut table = Table::new(&["MEMBER", "ID", "ROLE", "PEER", "CLIENT"]);
         for member in &self.members {
             table.row([

@@ -1,7 +1,7 @@
 //! `skein role`: manages roles and their permissions on key ranges.
 
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
@@ -10,7 +10,7 @@ use cli_base::client::runner::Remote;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report, escape};
+use cli_base::output::{Output, StyledReport, TextWriter, escape};
 use serde::Serialize;
 use store_api::authpb::Permission;
 use store_api::authpb::permission::Type;
@@ -277,8 +277,8 @@ impl PermissionLine {
     }
 }
 
-impl Report for RoleReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for RoleReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let mut table = Table::new(&["ACCESS", "FROM", "UP TO"]);
         for line in &self.permissions {
             let access = match line.access {

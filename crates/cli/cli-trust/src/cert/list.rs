@@ -1,12 +1,12 @@
 //! `skein cert list`: each managed certificate's state, expiry and last error.
 
-use std::io::{self, Write};
+use std::io;
 use std::time::SystemTime;
 
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report, age};
+use cli_base::output::{Output, StyledReport, TextWriter, age};
 use control_api::MESSAGE_BYTES_MAX;
 use control_api::certificate::certificates_client::CertificatesClient;
 use control_api::certificate::{Certificate, ListRequest, State};
@@ -100,8 +100,8 @@ fn state_label(state: State) -> &'static str {
     }
 }
 
-impl Report for ListReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for ListReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let headings = [
             "HOST",
             "ISSUER",

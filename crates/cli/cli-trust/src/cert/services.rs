@@ -1,12 +1,12 @@
 //! `skein cert list --services`: the certificate that each node holds for each of its services.
 
-use std::io::{self, Write};
+use std::io;
 
 use cli_base::client::session::Session;
 use cli_base::client::views::{ViewQuery, note_missing_nodes};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, Report};
+use cli_base::output::{Output, StyledReport, TextWriter};
 use mesh_report::view::{CertificateRow, Certificates, ViewName};
 use serde::Serialize;
 
@@ -49,8 +49,8 @@ impl ServicesReport {
     }
 }
 
-impl Report for ServicesReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for ServicesReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let mut table = Table::new(&["SERVICE", "NODE", "STATE", "EXPIRES", "LAST ERROR"]);
         for entry in &self.certificates {
             let expires = entry.expires_unix_seconds.map(tls::date);

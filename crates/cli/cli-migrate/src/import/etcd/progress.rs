@@ -1,7 +1,6 @@
 //! Shows the progress of an import: as one changing line on a terminal, otherwise as occasional
 //! lines.
 
-use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use cli_base::output::Output;
@@ -51,7 +50,7 @@ impl Progress {
 impl Printer {
     /// Prints messages until every [`Progress`] is dropped.
     pub(super) async fn run(mut self, output: &mut Output<'_>) {
-        let is_terminal = std::io::stderr().is_terminal();
+        let is_terminal = output.has_progress_line();
         let mut shown_at = Instant::now();
         while let Some(message) = self.0.recv().await {
             match message {
@@ -60,12 +59,8 @@ impl Printer {
                 }
                 Message::Status(line) if shown_at.elapsed() >= LOG_INTERVAL => output.note(&line),
                 Message::Status(_) => continue,
-                Message::Note(line) => {
-                    output.progress("");
-                    output.note(&line);
-                }
+                Message::Note(line) => output.note(&line),
                 Message::Result(outcome) => {
-                    output.progress("");
                     // A closed output must not stop the import.
                     let _ = output.stream(&outcome);
                 }

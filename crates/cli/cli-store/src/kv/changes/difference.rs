@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cli_base::output::escape;
+use cli_base::output::{TextWriter, escape};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 use store_api::keyspb::Content;
@@ -59,7 +59,7 @@ impl Difference {
         }
     }
 
-    pub(super) fn write(&self, out: &mut dyn Write, indent: &str) -> io::Result<()> {
+    pub(super) fn write(&self, out: &mut TextWriter<'_>, indent: &str) -> io::Result<()> {
         let verb = match self.action {
             Action::Create => "create",
             Action::Update => "update",
@@ -68,7 +68,7 @@ impl Difference {
         };
         writeln!(out, "{indent}{verb} {}", escape::line(&self.key.0))?;
         for line in self.lines() {
-            writeln!(out, "{indent}  {line}")?;
+            out.diff_line(&format!("{indent}  "), &line)?;
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use cli_base::client::keys;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
-use cli_base::output::{Output, Report};
+use cli_base::output::{Output, StyledReport, TextWriter};
 use serde::Serialize;
 use store_api::keyspb::{Change, HistoryRequest};
 
@@ -92,8 +92,8 @@ impl ChangeReport {
     }
 }
 
-impl Report for HistoryReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+impl StyledReport for HistoryReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         let phrase = |word: &str, text: Option<&String>| {
             text.map(|text| format!(" {word} {text}"))
                 .unwrap_or_default()
@@ -107,6 +107,7 @@ impl Report for HistoryReport {
                 change.difference.write(out, "  ")?;
             }
         }
+        out.wrap_lines();
         if self.more {
             writeln!(out, "there are more changes; raise --limit to see them")?;
         } else if self.changes.is_empty() {

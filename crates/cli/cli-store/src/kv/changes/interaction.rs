@@ -4,12 +4,12 @@ use std::io;
 use std::path::Path;
 
 use cli_base::error::{CommandError, ErrorKind};
-use cli_base::output::{Format, Output, Report};
+use cli_base::output::{Output, StyledReport};
 use cli_base::prompt;
 
 /// Shows `preview`, and fails unless the user agrees.
 pub(super) async fn approve(
-    preview: &impl Report,
+    preview: &impl StyledReport,
     question: &'static str,
 ) -> Result<(), CommandError> {
     if !prompt::is_interactive() {
@@ -18,8 +18,7 @@ pub(super) async fn approve(
              --dry-run, and confirm with --yes",
         ));
     }
-    // Standard output is for the result alone.
-    let shown = Output::new(Format::Text, io::stderr(), io::sink()).show(preview);
+    let shown = Output::preview().show(preview);
     shown.map_err(|error| CommandError::failed(error.message))?;
     blocking(move || prompt::confirm(question)).await
 }

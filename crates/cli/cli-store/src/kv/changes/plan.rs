@@ -2,12 +2,12 @@
 //! one revision on the condition that the preview still holds.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Write as _};
 
 use bytes::Bytes;
 use cli_base::client::keys;
 use cli_base::error::{CommandError, ErrorKind};
-use cli_base::output::{Output, Report, escape};
+use cli_base::output::{Output, StyledReport, TextWriter, escape};
 use serde::Serialize;
 use store_api::etcdserverpb::RangeRequest;
 use store_api::keyspb::content::State;
@@ -249,7 +249,7 @@ pub(super) struct PlanReport {
 }
 
 impl PlanReport {
-    fn write_keys(&self, out: &mut dyn io::Write) -> io::Result<()> {
+    fn write_keys(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         for change in &self.changes {
             change.write(out, "")?;
         }
@@ -267,8 +267,8 @@ impl PlanReport {
     }
 }
 
-impl Report for PlanReport {
-    fn text(&self, out: &mut dyn io::Write) -> io::Result<()> {
+impl StyledReport for PlanReport {
+    fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         if !self.was_previewed {
             self.write_keys(out)?;
         }
