@@ -74,8 +74,9 @@ pub enum ClientError {
     NoEndpoint,
 }
 
+/// Has no remedy, because that depends on the state of the servers: see [`crate::outage::reach`].
 fn unavailable(tried: &[Tried]) -> String {
-    // The endpoints and the quorum are fine then, and this message has its own remedy.
+    // The endpoints are fine then, and this message has its own remedy.
     let importing = tried.iter().find_map(|it| {
         let reason = it.reason.strip_prefix("skein: ")?;
         reason.starts_with("an import from etcd").then_some(reason)
@@ -83,17 +84,7 @@ fn unavailable(tried: &[Tried]) -> String {
     if let Some(reason) = importing {
         return reason.to_owned();
     }
-    // `skein status` can help only if a node has responded.
-    let is_from_store = |it: &Tried| {
-        let marks = ["etcdserver:", "leader", "quorum"];
-        marks.iter().any(|mark| it.reason.contains(mark))
-    };
-    let remedy = if tried.iter().any(is_from_store) {
-        "check that `skein status` shows a quorum"
-    } else {
-        "check --endpoints, and that a node is running there"
-    };
-    format!("no endpoint is available: {}; {remedy}", list(tried))
+    format!("no endpoint is available: {}", list(tried))
 }
 
 fn list(tried: &[Tried]) -> String {

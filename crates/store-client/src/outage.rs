@@ -7,7 +7,9 @@ use store_api::errors;
 use tokio::time::Instant;
 use tonic::Code;
 
+use crate::client::Client;
 use crate::error::ClientError;
+use crate::probe::{Health, probe};
 
 /// Failures that end sooner are a failover, and are not reported.
 pub(crate) const FAILOVER_MAX: Duration = Duration::from_secs(5);
@@ -23,6 +25,31 @@ pub enum Availability {
     Lost(ClientError),
     /// The store has responded again.
     Restored,
+}
+
+/// What a client finds at the best of its endpoints.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// No endpoint responds.
+    Unreachable,
+    /// A server responds that it has no leader with a quorum.
+    Leaderless,
+    /// A server responds, and does not report a missing leader.
+    Responding,
+}
+
+/// Probes the endpoints for at most `limit`, and prefers the best one. This needs no credentials.
+pub async fn reach(client: &Client, limit: Duration) -> Reach {
+    let limit = limit.min(client.options().deadline);
+    let deadline = Instant::now() + limit;
+    let Some(index) = client.with_deadline(limit).select_endpoint().await else {
+        return Reach::Unreachable;
+    };
+    match probe(client.endpoints().get(index), deadline).await {
+        Health::Unreachable(_) => Reach::Unreachable,
+        Health::NoQuorum(reason) if reason == errors::no_leader().message() => Reach::Leaderless,
+        Health::NoQuorum(_) | Health::Ready => Reach::Responding,
+    }
 }
 
 /// Decides when to report an outage. A failure before the first success is reported at once.

@@ -146,7 +146,8 @@ fn a_node_restarted_without_quorum_serves_and_reports_no_quorum() {
     ] {
         let refused = alone.skein(write).exits(1).stderr;
         assert!(refused.contains("no leader"), "{write:?}: {refused}");
-        assert!(refused.contains("skein status"), "{write:?}: {refused}");
+        let cause = "no quorum: n1 and n3 are down";
+        assert!(refused.contains(cause), "{write:?}: {refused}");
     }
     assert!(serves(alone));
     // With a second node there is a quorum again.

@@ -18,7 +18,7 @@ name: b
 service: b
 ";
 
-struct Running(Child);
+pub(super) struct Running(pub(super) Child);
 
 impl Drop for Running {
     fn drop(&mut self) {

@@ -8,6 +8,7 @@ pub mod keys;
 pub mod options;
 pub mod outage;
 pub mod queue;
+pub mod quorum;
 pub mod recovery_key;
 pub mod runner;
 pub mod server_address;

@@ -12,13 +12,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cli_base::client::options::duration;
-use cli_base::client::outage::{report, report_retry};
+use cli_base::client::outage::{report_restored, report_retry};
+use cli_base::client::quorum;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Output, Report, escape};
 use lifecycle::Backoff;
 use serde::Serialize;
-use store_client::outage::{Availability, Outage};
+use store_client::outage::Outage;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -125,8 +126,12 @@ impl Render {
                 .err()
                 .filter(|it| it.kind == ErrorKind::Unreachable)
             {
-                Some(error) if outage.on_failure(started) => report_retry(error, output),
-                None if outage.on_success() => report(Availability::Restored, output),
+                Some(error) if outage.on_failure(started) => {
+                    let mut error = error.clone();
+                    quorum::explain(inputs.store(), &mut error).await;
+                    report_retry(&error, output);
+                }
+                None if outage.on_success() => report_restored(output),
                 _ => {}
             }
             let changed = async { self.update(file, &text?).await }.await;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use cli_base::client::identity::Identity;
 use cli_base::client::options::Options;
+use cli_base::client::quorum;
 use cli_base::client::runner::run_local;
 use cli_base::client::session::{Session, block_on};
 use cli_base::error::CommandError;
@@ -50,9 +51,10 @@ impl Leave {
             let agent = Arc::new(agent);
             let session = Session::of_identity(Arc::clone(&agent), &self.options)?;
             // The removal closes this connection, possibly before the response.
-            if let Err(error) = registry::remove(&session, &profile.id.to_string()).await
+            if let Err(mut error) = registry::remove(&session, &profile.id.to_string()).await
                 && !matches!(agent.renew_unless_removed().await, Ok(false))
             {
+                quorum::explain(session.store(), &mut error).await;
                 return Err(error);
             }
         }

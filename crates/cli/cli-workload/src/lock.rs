@@ -11,7 +11,6 @@ use std::cell::{Cell, RefCell};
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
-use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
@@ -19,7 +18,7 @@ use cli_base::client::options::{Options, duration};
 use cli_base::client::outage;
 use cli_base::client::session::{self, MeshCommand, Session};
 use cli_base::error::{CommandError, ErrorKind};
-use cli_base::output::{Format, Output, escape};
+use cli_base::output::{Output, escape};
 use store_api::mvccpb::KeyValue;
 use store_client::{Availability, ClientError, LockEvent, LockLost, LockRequest};
 use tokio::sync::watch;
@@ -36,8 +35,6 @@ const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The requests that it takes to learn whether a lock is free. Each may use `--timeout`, however
 /// short `--wait` is.
 const REQUESTS_PER_ATTEMPT: u32 = 3;
-/// Further reports are dropped while standard error is blocked.
-const REPORTS_MAX: usize = 16;
 const NOT_RENEWED: &str = "its lease was not renewed in time, because the store was unavailable or \
                            this process was suspended (a longer --ttl tolerates more)";
 
@@ -109,9 +106,7 @@ impl Lock {
             ),
             None => CommandError::new(
                 ErrorKind::Unreachable,
-                format!(
-                    "timed out acquiring lock `{name}`; check that `skein status` shows a quorum"
-                ),
+                format!("timed out acquiring lock `{name}`"),
             ),
         }
     }
@@ -128,6 +123,7 @@ impl MeshCommand for Contender<'_> {
         let signals = Signals::intercept(false).map_err(failed_to_start)?;
         let descendants = Descendants::adopt().map_err(failed_to_start)?;
         let (lock, ahead) = (self.lock, watch::Sender::new(None));
+        let report_outage = outage::reporter(session.store(), output.format());
         let mut request = session
             .store()
             .lock(&lock.name)
@@ -138,8 +134,8 @@ impl MeshCommand for Contender<'_> {
             signal = signals.next_fatal() => {
                 signal.map(|it| ExitStatus::from_raw(it as i32)).map_err(failed_to_start)
             }
-            held = Box::pin(self.acquire(&mut request, &ahead, output)) => match held {
-                Ok(held) => Box::pin(self.hold(&held, &signals, &descendants)).await,
+            held = Box::pin(self.acquire(&mut request, &ahead, &report_outage, output)) => match held {
+                Ok(held) => Box::pin(self.hold(&held, &signals, &descendants, &report_outage)).await,
                 Err(error) => Err(error.into()),
             },
             error = lock.give_up(ahead.subscribe()) => Err(error),
@@ -159,6 +155,7 @@ impl Contender<'_> {
         &self,
         request: &mut LockRequest,
         ahead: &watch::Sender<Option<String>>,
+        report_outage: impl Fn(Availability),
         output: &mut Output<'_>,
     ) -> Result<store_client::Lock, ClientError> {
         let (output, is_quiet) = (RefCell::new(output), Cell::new(self.lock.no_wait));
@@ -179,7 +176,7 @@ impl Contender<'_> {
                 is_quiet.set(self.lock.no_wait);
                 note("skein: the lease or its key was lost while waiting; queueing again");
             }
-            LockEvent::Store(change) => outage::report(change, &mut output.borrow_mut()),
+            LockEvent::Store(change) => report_outage(change),
         };
         request.acquire(notify).await
     }
@@ -190,6 +187,7 @@ impl Contender<'_> {
         held: &store_client::Lock,
         signals: &Signals,
         descendants: &Descendants,
+        report_outage: impl Fn(Availability),
     ) -> Result<ExitStatus, CommandError> {
         let lease = held.lease();
         let variables = vec![
@@ -215,7 +213,7 @@ impl Contender<'_> {
         let cause = tokio::select! {
             biased;
             () = supervise => NOT_RENEWED.to_owned(),
-            error = lease.ended(background_reporter(self.lock.options.output)) => match error {
+            error = lease.ended(report_outage) => match error {
                 ClientError::NotFound { .. } => "its lease was revoked".to_owned(),
                 error => format!("its lease can no longer be renewed ({error})"),
             },
@@ -236,20 +234,6 @@ impl Contender<'_> {
         Err(CommandError::failed(format!(
             "lost lock `{name}` and stopped the command: {cause}"
         )))
-    }
-}
-
-/// Reports outages from another thread, because a blocked standard error would delay renewals.
-fn background_reporter(format: Format) -> impl Fn(Availability) {
-    let (sender, changes) = sync_channel(REPORTS_MAX);
-    // Without the thread, only the reports are lost.
-    let _ = std::thread::Builder::new().spawn(move || {
-        for change in changes {
-            outage::report(change, &mut Output::standard(format));
-        }
-    });
-    move |change| {
-        let _ = sender.try_send(change);
     }
 }
 

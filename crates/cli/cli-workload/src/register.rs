@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use cli_base::client::options::duration;
-use cli_base::client::outage::report;
+use cli_base::client::outage;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::{Output, Report};
@@ -135,6 +135,7 @@ impl MeshCommand for Register {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (key, value) = self.key_and_value(session.namespace())?;
         let register = || put_with_lease(session.store(), &key, &value, self.ttl);
+        let report_outage = outage::reporter(session.store(), output.format());
         let mut terminated = pin!(lifecycle::terminate_signal());
         let mut lease = Box::pin(register()).await?;
         let signal = loop {
@@ -144,13 +145,13 @@ impl MeshCommand for Register {
                 ttl_seconds: lease.ttl().as_secs().cast_signed(),
             })?;
             let replacement = async {
-                let error = lease.ended(|change| report(change, output)).await;
+                let error = lease.ended(&report_outage).await;
                 if !matches!(error, ClientError::NotFound { .. }) {
                     return Err(error);
                 }
                 // This process stalled for longer than the TTL, or the lease was revoked.
                 output.note("the lease was lost; registering again");
-                retry(register, |change| report(change, output)).await
+                retry(register, &report_outage).await
             };
             let next = tokio::select! {
                 next = replacement => next?,

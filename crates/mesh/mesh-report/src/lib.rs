@@ -9,6 +9,7 @@ pub mod event;
 pub mod impact;
 pub mod merge;
 pub mod problem;
+pub mod quorum;
 pub mod report;
 mod search;
 pub mod sites;

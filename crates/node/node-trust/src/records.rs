@@ -13,6 +13,7 @@ use store_raft::Store;
 use store_server::{CommandResponse, LeaderDeadline, Limits, StoreServer};
 use tls::{LoadError, PemSource};
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 use crate::secrets::data_keys::DataKeys;
 
@@ -61,6 +62,17 @@ impl Records {
     pub async fn image(&self) -> Result<Image, Status> {
         let image = self.server.linearizable_image(self.deadline()).await;
         image.map_err(|status| Proposed::No.mark(status))
+    }
+
+    /// Waits for a leader, but not as long as the client of `call` does. A client that timed out
+    /// would have to report an unknown outcome.
+    ///
+    /// # Errors
+    /// `Unavailable` without a leader.
+    pub async fn require_leader(&self, call: &MetadataMap) -> Result<(), Status> {
+        let deadline = self.server.leader_deadline(call);
+        let image = self.server.linearizable_image(deadline).await;
+        image.map(drop).map_err(|status| Proposed::No.mark(status))
     }
 
     /// This server's newest image, which may be stale.

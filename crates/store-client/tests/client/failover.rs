@@ -221,7 +221,7 @@ async fn the_unavailable_error_lists_every_endpoint_with_its_reason() {
     assert_eq!(named, endpoints.map(|endpoint| endpoint.to_string()));
     assert!(tried[0].reason.contains("refused"), "{error}");
     assert!(tried[1].reason.contains("no response within"), "{error}");
-    assert!(error.to_string().contains("--endpoints"), "{error}");
+    assert!(error.to_string().contains(&tried[1].endpoint), "{error}");
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use store_mvcc::Image;
 use store_raft::{RaftStatus, ReadError, Role, Store};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Code, Status};
 
 use crate::corruption;
@@ -88,7 +88,7 @@ impl Reader {
             let (role, leader) = leadership(&self.inner.status.borrow());
             let attempt = match role {
                 Role::Stopped => return Err(errors::stopped()),
-                Role::Leader => store.read_barrier().await.map_err(read_error),
+                Role::Leader => self.confirm_leadership(leader_deadline).await,
                 _ if planted::is(Bug::StaleFollower) => Ok(()),
                 _ if leader.is_none() => Err(errors::no_leader()),
                 _ => self.wait_for_round(deadline).await,
@@ -107,6 +107,24 @@ impl Reader {
             let mut status = store.status_watch();
             let leader_change = status.wait_for(|now| leadership(now) != (role, leader));
             let _ = timeout_at(leader_deadline.next_attempt(), leader_change).await;
+        }
+    }
+
+    /// A leader that has lost its quorum does not step down. It counts as no leader, so that the
+    /// client gets a response before its own timeout.
+    async fn confirm_leadership(&self, leader_deadline: LeaderDeadline) -> Result<(), Status> {
+        let quorum_lost = async {
+            let mut status = self.inner.status.clone();
+            while status.wait_for(|now| !now.quorum).await.is_ok() && !leader_deadline.is_expired()
+            {
+                // The followers may only have stalled.
+                Box::pin(sleep_until(leader_deadline.at)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            confirmed = self.inner.store.read_barrier() => confirmed.map_err(read_error),
+            () = quorum_lost => Err(errors::no_leader()),
         }
     }
 

@@ -16,6 +16,7 @@ use tls::Dialer;
 use crate::client::identity::{Identity, service_endpoint, skipped_directory};
 use crate::client::keys::explain_full_store;
 use crate::client::options::Options;
+use crate::client::quorum;
 use crate::error::{CommandError, ErrorKind, PERMISSION_REMEDY};
 use crate::output::Output;
 
@@ -91,6 +92,7 @@ fn run_boxed(
         session.report_failover(output);
         if let Err(error) = &mut result {
             explain_full_store(&session.client, error).await;
+            quorum::explain(&session.client, error).await;
         }
         let is_default = options.endpoints.is_empty()
             && session.tls.is_none()
@@ -129,8 +131,9 @@ fn with_service_remedy(mut error: CommandError) -> CommandError {
 /// Adds advice for a user who has selected no mesh, and has no node at the default endpoint.
 fn with_first_steps(mut error: CommandError) -> CommandError {
     if error.kind == ErrorKind::Unreachable && error.message.contains("Connection refused") {
-        error.message += "; to use an existing mesh, run `skein login TOKEN`; to start one, run \
-                          `skein init` or `skein demo`";
+        error.message += "; if `skein demo` is running, paste the first command that it shows; to \
+                          use an existing mesh, run `skein login TOKEN`; to start one, run `skein \
+                          init`";
     } else if error.message.contains("speaks TLS") {
         error.message += "; in a mesh made by `skein init`, run `skein login TOKEN`, or pass the \
                           node's --data-dir (with sudo, the packaged node needs no flag)";
@@ -419,6 +422,7 @@ mod tests {
         let advice = |reason| with_first_steps(CommandError::new(ErrorKind::Unreachable, reason));
         let refused = advice(rustix::io::Errno::CONNREFUSED.to_string());
         assert!(refused.message.contains("skein login"), "{refused}");
+        assert!(refused.message.contains("demo` is running"), "{refused}");
         assert_eq!(advice("no leader".to_owned()).message, "no leader");
     }
 }

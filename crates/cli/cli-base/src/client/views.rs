@@ -86,10 +86,11 @@ pub fn is_too_new(error: &CommandError) -> bool {
     error.message.contains(NO_PARAMETERS) || error.message.contains(TOO_OLD)
 }
 
-/// One line for each node whose report a view lacks.
+/// One line for each node whose report a view lacks, and one for a lost quorum.
 pub fn missing_nodes(origin: &Origin) -> impl Iterator<Item = String> {
     let missing = origin.missing.iter();
-    missing.map(|it| format!("not included: {} {}", it.node, it.reason))
+    let missing = missing.map(|it| format!("not included: {} {}", it.node, it.reason));
+    missing.chain(origin.quorum_loss.clone())
 }
 
 /// Writes [`missing_nodes`] to standard error.

@@ -75,10 +75,11 @@ impl MeshCommand for Watch {
             retries: self.initial || !command.is_empty(),
         };
         let mut feed = Feed::new(session.store(), request, options);
+        let report_outage = outage::reporter(session.store(), output.format());
         let mut known: Option<KnownKeys> = None;
         let mut remaining = self.limit.unwrap_or(u64::MAX);
         while remaining > 0 {
-            let update = feed.next(|change| outage::report(change, output)).await?;
+            let update = feed.next(&report_outage).await?;
             let events = match update {
                 Update::Events(events) => events,
                 Update::Snapshot(kvs, revision) => {

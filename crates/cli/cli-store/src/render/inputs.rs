@@ -56,6 +56,10 @@ impl<'a> Inputs<'a> {
         *self = Self::new(self.session);
     }
 
+    pub(super) fn store(&self) -> &store_client::Client {
+        self.session.store()
+    }
+
     pub(super) fn revision(&self) -> Option<i64> {
         self.revision
     }

@@ -19,7 +19,12 @@ pub(super) fn check(facts: &Facts) -> Check {
     let mut check = Check::new("nodes");
     for node in &facts.nodes {
         if node.is_down {
-            let remedy = "start it, or remove it from the mesh if it is gone for good";
+            // A removal is a write.
+            let remedy = if facts.has_quorum {
+                "start it, or remove it from the mesh if it is gone for good"
+            } else {
+                "start it"
+            };
             check.warn(Code::NodeDown, node, "is down".to_owned(), remedy);
             continue;
         }

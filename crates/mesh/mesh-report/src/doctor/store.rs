@@ -3,6 +3,7 @@
 use super::check::{Check, failure_if};
 use super::facts::{Facts, NodeRole};
 use crate::problem::Code;
+use crate::quorum::{QuorumLoss, Voter};
 use crate::view::Outcome;
 
 /// The highest acceptable bucket for the 99th percentile of syncs. etcd recommends 10 ms.
@@ -26,14 +27,13 @@ pub(super) fn quorum(facts: &Facts) -> Check {
     let (voters, tolerance) = (facts.voters, facts.failure_tolerance);
     if !facts.has_quorum {
         let from = &facts.measured_from;
-        let message = format!("the store has no quorum and accepts no writes through {from}");
-        let running = facts.live_nodes().filter(|it| it.role == NodeRole::Voter);
-        let remedy = match running.count() > voters / 2 {
-            true => "most voters are running: check their peer ports and their logs",
-            false => {
-                "start the servers that are down; if they are lost, see `skein recover --help`"
-            }
-        };
+        let voters = facts.nodes.iter().filter(|it| it.role == NodeRole::Voter);
+        let loss = QuorumLoss::new(voters.map(|voter| Voter {
+            name: &voter.name,
+            is_down: voter.is_down,
+        }));
+        let message = format!("{loss}, so reads and writes through {from} fail");
+        let remedy = loss.remedy();
         check.add(Code::NoQuorum, Outcome::Failure, None, message, remedy);
     } else if tolerance == 0 {
         let message = "no failures left: the loss of one more voter stops writes".to_owned();

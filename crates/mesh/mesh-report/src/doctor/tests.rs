@@ -80,6 +80,17 @@ fn having_no_failures_left_fails_unless_the_mesh_is_that_small() {
 }
 
 #[test]
+fn a_lost_quorum_names_the_voters_that_are_down_and_suggests_no_removal() {
+    let mut facts = healthy();
+    (facts.has_quorum, facts.failure_tolerance) = (false, 0);
+    (facts.nodes[1].is_down, facts.nodes[2].is_down) = (true, true);
+    let findings = format!("{:?}", examine(&facts).findings);
+    let cause = "no quorum: n2 and n3 are down, so reads and writes through n1 fail";
+    assert!(findings.contains(cause), "{findings}");
+    assert!(!findings.contains("remove"), "{findings}");
+}
+
+#[test]
 fn the_clock_that_differs_from_the_majority_is_blamed() {
     let own = problems(|facts| {
         for node in &mut facts.nodes[1..] {

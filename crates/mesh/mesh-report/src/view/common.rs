@@ -144,6 +144,9 @@ pub struct Origin {
     pub refresh_ms: u64,
     /// The nodes whose reports are not included.
     pub missing: Vec<MissingNode>,
+    /// Set while too many voters are down for a quorum, as `cause; remedy`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quorum_loss: Option<String>,
 }
 
 /// A node that did not send its report.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use control_api::v1;
+use mesh_report::quorum::{QuorumLoss, Voter};
 use mesh_report::view::{MissingNode, Origin, ViewError};
 use node_base::state::active_config::ActiveConfig;
 use node_base::state::info::NodeInfo;
@@ -65,6 +66,7 @@ impl Context {
                 time_ms: unix_ms(SystemTime::now()),
                 refresh_ms: REFRESH.as_millis() as u64,
                 missing: Vec::new(),
+                quorum_loss: quorum_loss(&status, &raft),
             },
             raft,
             failure_tolerance,
@@ -110,4 +112,18 @@ impl Context {
             )),
         }
     }
+}
+
+/// `None` during an election, too.
+fn quorum_loss(status: &v1::StatusResponse, raft: &RaftStatus) -> Option<String> {
+    if status.has_quorum {
+        return None;
+    }
+    let votes = |node: &&v1::NodeStatus| raft.voters.iter().any(|it| it.id.0 == node.id);
+    let loss = QuorumLoss::new(status.nodes.iter().filter(votes).map(|voter| Voter {
+        name: &voter.name,
+        is_down: voter.state() == v1::ConfigState::Down,
+    }));
+    let describe = || format!("{loss}, so reads and writes fail; {}", loss.remedy());
+    loss.lacks_majority().then(describe)
 }

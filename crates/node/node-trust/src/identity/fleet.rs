@@ -18,6 +18,7 @@ impl Fleet for IdentityService {
         &self,
         request: Request<api::CreateFleetTokenRequest>,
     ) -> Result<Response<api::CreateTokenResponse>, Status> {
+        self.require_leader(request.metadata()).await?;
         let api::CreateFleetTokenRequest { token, replace } = request.into_inner();
         let grant = grant_of(token.unwrap_or_default())?;
         if replace && !grant.role.is_node() {
@@ -32,6 +33,7 @@ impl Fleet for IdentityService {
         &self,
         request: Request<api::RotateCaRequest>,
     ) -> Result<Response<api::RotateCaResponse>, Status> {
+        self.require_leader(request.metadata()).await?;
         let pace = pace_of(request.get_ref());
         let request = |image: &Image| {
             check_upgraded(image)?;

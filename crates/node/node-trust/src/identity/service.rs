@@ -11,6 +11,7 @@ use lifecycle::Shutdown;
 use mesh_identity::{IdentityId, Pace, Role, TOKEN_TTL_DEFAULT, TokenGrant, unix_now};
 use model::{NodeId, Version};
 use store_mvcc::Image;
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
 use crate::identity::authority::Authority;
@@ -46,6 +47,10 @@ impl IdentityService {
         if let Err(status) = authority.transact(prepare).await {
             tracing::debug!(why = status.message(), "failed to record a node id");
         }
+    }
+
+    pub(super) async fn require_leader(&self, call: &MetadataMap) -> Result<(), Status> {
+        self.authority.records.require_leader(call).await
     }
 
     pub(super) async fn create(
@@ -122,6 +127,7 @@ impl Identity for IdentityService {
         &self,
         request: Request<api::CreateTokenRequest>,
     ) -> Result<Response<api::CreateTokenResponse>, Status> {
+        self.require_leader(request.metadata()).await?;
         self.create(grant_of(request.into_inner())?).await
     }
 
@@ -147,6 +153,7 @@ impl Identity for IdentityService {
             request.get_ref().id.parse().map_err(errors::invalid)?,
             unix_now(),
         );
+        self.require_leader(request.metadata()).await?;
         let prepare = |image: &Image| tokens::revoke(image, id, now);
         let info = Some(self.authority.transact(prepare).await?.to_api(now));
         tracing::info!(%id, "revoked a token");
@@ -157,6 +164,7 @@ impl Identity for IdentityService {
         &self,
         request: Request<api::CreateXdsIdentityRequest>,
     ) -> Result<Response<api::CreateXdsIdentityResponse>, Status> {
+        self.require_leader(request.metadata()).await?;
         let new = NewXdsIdentity::parse(request.into_inner())?;
         let prepare = |image: &Image| {
             check_adopted(image)?;
@@ -189,6 +197,7 @@ impl Identity for IdentityService {
             let message = "this role may remove only its own login or node";
             return Err(errors::error(Code::PermissionDenied, message));
         }
+        self.require_leader(request.metadata()).await?;
         let image = self.authority.records.image().await?;
         let identity = stored::identity(&image, id).ok_or_else(|| {
             let message = format!("no identity has the id {id}; see `skein identity list`");
@@ -210,6 +219,7 @@ impl Identity for IdentityService {
         &self,
         request: Request<api::RotateCaRequest>,
     ) -> Result<Response<api::RotateCaResponse>, Status> {
+        self.require_leader(request.metadata()).await?;
         let pace = pace_of(request.get_ref());
         let request = |image: &Image| ca_state::request_ca_rotation(image, Change::new(), pace);
         let generation = self.request_rotation("ca", request).await?;
@@ -218,8 +228,9 @@ impl Identity for IdentityService {
 
     async fn rotate_gossip_key(
         &self,
-        _: Request<api::RotateGossipKeyRequest>,
+        request: Request<api::RotateGossipKeyRequest>,
     ) -> Result<Response<api::RotateGossipKeyResponse>, Status> {
+        self.require_leader(request.metadata()).await?;
         let request = |image: &Image| ca_state::request_gossip_rotation(image, Change::new());
         let generation = self.request_rotation("gossip", request).await?;
         Ok(Response::new(api::RotateGossipKeyResponse { generation }))

@@ -1,0 +1,130 @@
+//! Finds out why the store is unavailable, and chooses the remedy.
+//!
+//! An error does not show that: a timeout may come from a wrong address or from a lost quorum. So
+//! the servers are asked for their own view, which needs no quorum.
+
+use std::time::Duration;
+
+use control_api::MESSAGE_BYTES_MAX;
+use control_api::v1::mesh_client::MeshClient;
+use control_api::v1::{ConfigState, NodeStatus, Role, StatusRequest, StatusResponse};
+use mesh_report::quorum::{QuorumLoss, Voter};
+use store_client::outage::{Reach, reach};
+use store_client::{CallChannel, Client};
+use tokio::time::{Instant, sleep};
+
+use crate::error::{CommandError, ErrorKind};
+use crate::output::Output;
+
+/// The limit for each request of a diagnosis.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a diagnosis waits for a leader while one may still be elected.
+const ELECTION_WAIT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+const LOCAL_READS: &str = "`skein get --local` still reads";
+
+/// The state of the store after a call has failed.
+#[derive(Debug)]
+enum Diagnosis {
+    /// Neither the endpoints nor the quorum explain the error.
+    Responding,
+    Unreachable,
+    /// Most voters are running, but have no leader.
+    NoLeader,
+    NoQuorum(QuorumLoss),
+    /// There is no leader, and the caller cannot read the status: a password needs a quorum.
+    NoStatus,
+}
+
+/// If `error` is due to an unavailable store, adds the cause and the remedy. Its kind stays.
+pub async fn explain(store: &Client, error: &mut CommandError) {
+    if matches!(
+        error.kind,
+        ErrorKind::Unreachable | ErrorKind::OutcomeUnknown
+    ) {
+        error.message = Box::pin(diagnose(store)).await.describe(error);
+    }
+}
+
+/// Reports a lost quorum, for a command that succeeds without one.
+pub async fn note_loss(store: &Client, output: &mut Output<'_>) {
+    let loss = status(store).await.as_ref().and_then(loss_in);
+    if let Some(loss) = loss.filter(QuorumLoss::lacks_majority) {
+        output.note(&summary(&loss));
+    }
+}
+
+/// `None` if the node that reported `status` has a quorum, or does not know the voters.
+pub fn loss_in(status: &StatusResponse) -> Option<QuorumLoss> {
+    let votes =
+        |node: &&NodeStatus| matches!(node.role(), Role::Leader | Role::Follower | Role::Candidate);
+    let voters = status.nodes.iter().filter(votes).map(|voter| Voter {
+        name: &voter.name,
+        is_down: voter.state() == ConfigState::Down,
+    });
+    let loss = QuorumLoss::new(voters);
+    (!status.has_quorum && loss != QuorumLoss::default()).then_some(loss)
+}
+
+/// The cause and the remedies, on one line.
+pub fn summary(loss: &QuorumLoss) -> String {
+    format!("{loss}; {}; {LOCAL_READS}", loss.remedy())
+}
+
+async fn diagnose(store: &Client) -> Diagnosis {
+    let deadline = Instant::now() + ELECTION_WAIT;
+    let mut leaderless = None;
+    loop {
+        match reach(store, REQUEST_TIMEOUT).await {
+            Reach::Responding => return Diagnosis::Responding,
+            Reach::Unreachable => return Diagnosis::Unreachable,
+            Reach::Leaderless => {}
+        }
+        if let Some(diagnosis) = leaderless.filter(|_| Instant::now() >= deadline) {
+            return diagnosis;
+        }
+        leaderless = Some(match status(store).await {
+            // The server lags, which the probe also reports as a missing leader.
+            Some(status) if status.has_quorum => return Diagnosis::Responding,
+            Some(status) => match loss_in(&status) {
+                Some(loss) if loss.lacks_majority() => return Diagnosis::NoQuorum(loss),
+                _ => Diagnosis::NoLeader,
+            },
+            None => Diagnosis::NoStatus,
+        });
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn status(store: &Client) -> Option<StatusResponse> {
+    let call = |channel: CallChannel| async move {
+        let mut mesh = MeshClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        Ok(mesh.status(StatusRequest {}).await?.into_inner())
+    };
+    store.with_deadline(REQUEST_TIMEOUT).read(call).await.ok()
+}
+
+impl Diagnosis {
+    fn describe(&self, error: &CommandError) -> String {
+        // What matters most comes first. A local read is no way to learn an outcome.
+        let is_unknown = error.kind == ErrorKind::OutcomeUnknown;
+        match self {
+            Self::Responding => error.to_string(),
+            Self::Unreachable if is_unknown => error.to_string(),
+            Self::Unreachable => {
+                format!("{error}; check --endpoints, and that a node is running there")
+            }
+            Self::NoLeader => format!(
+                "{error}; the servers have no leader that reaches a quorum: see `skein status`, \
+                 and run `skein doctor` if this lasts longer than an election"
+            ),
+            Self::NoQuorum(loss) if is_unknown => format!("{error}; {loss}; {}", loss.remedy()),
+            Self::NoQuorum(loss) => format!("{loss} ({error}); {}; {LOCAL_READS}", loss.remedy()),
+            Self::NoStatus => format!(
+                "{error}; no quorum: start the servers that are down, which `skein status` on a \
+                 server names"
+            ),
+        }
+    }
+}
