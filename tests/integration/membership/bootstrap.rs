@@ -310,7 +310,7 @@ fn a_replaced_member_that_returns_reports_it_and_stays_out() {
     assert!(error.contains("no longer a member"), "{error}");
     let successor = format!("{}:2380", mesh.nodes[0].ip);
     assert!(error.contains(&successor), "{error}");
-    assert!(error.contains("empty its data directory"), "{error}");
+    assert!(error.contains("move its data directory aside"), "{error}");
     assert_eq!(returned.log().matches("no longer a member").count(), 1);
     until("it no longer lists itself", || {
         let members = returned.skein(&["member", "list"]).ok().stdout;

@@ -28,8 +28,8 @@ pub enum RunError {
     Identity(#[from] IdentityError),
     /// The credentials from the built-in CA have disappeared.
     #[error(
-        "the data directory has no credentials; restore its `credentials` directory, or empty it \
-         and run `skein join` with a new token"
+        "the data directory has no credentials; restore its `credentials` directory, or move it \
+         aside and run `skein join` with a new token"
     )]
     NoCredentials,
     /// The node's name is not the one that it joined with.
@@ -38,7 +38,7 @@ pub enum RunError {
     /// Another process has this node's id, at this peer address.
     #[error(
         "this data directory is a copy of a server that still responds at {0}; to add a server, \
-         empty the directory and join again; to test a backup, use `skein snapshot restore --copy`"
+         move the directory aside and join again; to test a backup, use `skein snapshot restore --copy`"
     )]
     Duplicate(String),
     /// The founding of the mesh cannot be resumed.

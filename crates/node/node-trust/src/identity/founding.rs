@@ -210,7 +210,7 @@ impl Founding {
         let path = data_dir.join(FILE);
         // A parser's error could quote a key.
         let damaged =
-            || io::Error::other("it is damaged; empty the data directory and start again");
+            || io::Error::other("it is damaged; move the data directory aside and start again");
         let loaded = std::fs::read(&path)
             .and_then(|json| serde_json::from_slice::<Self>(&json).map_err(|_| damaged()));
         match loaded {

@@ -243,15 +243,15 @@ pub(crate) fn joinable(
     };
     if node.mesh_id == own_mesh.0 {
         return rejected(
-            "is a former member of this mesh, and ids are never reused; empty its data directory \
-             and start it with `skein node --join …`"
+            "is a former member of this mesh, and ids are never reused; move its data directory \
+             aside, and start it with `skein node --join …`"
                 .to_owned(),
         );
     }
     if node.mesh_id != 0 {
         let mesh = MeshId(node.mesh_id);
         return rejected(format!(
-            "belongs to mesh {mesh}, and meshes never merge; empty its data directory first"
+            "belongs to mesh {mesh}, and meshes never merge; move its data directory aside first"
         ));
     }
     if reply.promised {

@@ -113,7 +113,7 @@ impl JoinHandler {
         if is_duplicate(self.store.peer_tls(), recorded, &moved.peer_addr).await {
             return Err(rejected(&format!(
                 "the member `{}` ({}) still responds at {}, so its data directory was copied; \
-                 stop the copy and empty its data directory",
+                 stop the copy and move its data directory aside",
                 recorded.name, recorded.id, recorded.peer_addr
             )));
         }
@@ -151,7 +151,7 @@ impl JoinHandler {
         );
         JoinRejection::Removed(format!(
             "this node is no longer a member of mesh {mesh_id}: while it was away, `{}` ({}) \
-             {cause}. It keeps serving its last config; stop it and empty its data directory to \
+             {cause}. It keeps serving its last config; stop it and move its data directory aside to \
              let it join again",
             member.name, member.id
         ))
@@ -205,8 +205,8 @@ pub(crate) fn check_unique(
         if let Some((flag, address, _)) = addresses.iter().find(|(_, ours, theirs)| ours == theirs)
         {
             return Err(format!(
-                "--{flag} {address} is in use by the member `{}` ({}), which is not known to be \
-                 dead; stop that member permanently, or choose another address",
+                "{address} is in use by the member `{}` ({}), which is not known to be dead; give \
+                 the new node an address of its own, with --advertise or --{flag}",
                 other.name, other.id
             ));
         }

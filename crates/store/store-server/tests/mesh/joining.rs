@@ -228,7 +228,7 @@ fn a_removed_member_cannot_rejoin() {
         let JoinError::Removed(text) = &error else {
             panic!("{error}")
         };
-        let remedy = "empty its data directory";
+        let remedy = "move its data directory aside";
         assert!(
             text.contains("was removed") && text.contains(remedy),
             "{text}"
