@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use mesh_identity::Token;
+use mesh_identity::{CredentialsDir, Token};
 use serde_json::Value;
 
 use crate::harness::{Mesh, Node, SecureMesh, real_timeouts, until};
@@ -156,4 +156,86 @@ fn init_and_join_refuse_the_data_directory_of_a_mesh_without_the_built_in_ca() {
         assert!(refused.stderr.contains("skein node"), "{}", refused.stderr);
         assert!(!node.credentials().exists());
     }
+}
+
+#[test]
+fn each_node_reports_its_mesh_and_what_that_survives() {
+    let mut mesh = SecureMesh::start(1);
+    let id = mesh.nodes[0].status().unwrap()["mesh_id"].clone();
+    let id = id.as_str().unwrap();
+    let founded = format!("Founded mesh {id} on {}.", mesh.nodes[0].address(0).ip());
+    let flag = format!(" --data-dir {}\n", mesh.nodes[0].data.display());
+    let printed = mesh.nodes[0].access_log();
+    assert!(
+        printed.contains(&founded) && printed.contains(&flag),
+        "{printed}"
+    );
+
+    let joined = format!("Joined mesh {id}");
+    for expected in [
+        [
+            "as a server. It has 2 servers: n1, n2.",
+            "Both must keep running",
+        ],
+        [
+            "as a server. It has 3 servers",
+            "survives the loss of 1 of them.",
+        ],
+        ["as an agent. It has 3 servers", "survives the loss of 1"],
+    ] {
+        let index = if mesh.nodes.len() < 3 {
+            mesh.add_server()
+        } else {
+            mesh.add_agent(&[])
+        };
+        let node = &mesh.nodes[index];
+        until("the node reports its mesh", || node.has_logged(&[&joined]));
+        assert!(node.has_logged(&expected), "{}", node.log());
+        assert_eq!(node.access_log(), "");
+    }
+}
+
+#[test]
+fn without_a_terminal_only_a_token_that_the_mesh_never_issued_raises_a_problem() {
+    real_timeouts();
+    let mut mesh = SecureMesh::start(1);
+    let token = mesh.token("agent", &[]);
+    let node = mesh.prepare_join(&token);
+    let index = mesh.add(node);
+    let wait_for_problem = |mesh: &SecureMesh, is_expected: bool| {
+        until("doctor judges the token", || {
+            let found = mesh.skein(&["doctor", "-o", "json"]).stdout;
+            found.contains("join token") == is_expected
+                && (is_expected || found.contains("2 of 2 are up"))
+        });
+    };
+    let unknown = edited(&token, |token| token.root.0[0] ^= 1);
+    mesh.nodes[index].stop();
+    mesh.nodes[index].set_subcommand(&["join", &unknown]);
+    mesh.nodes[index].start();
+    wait_for_problem(&mesh, true);
+    assert!(mesh.nodes[index].has_logged(&["WARN", "join token", "`mv "]));
+
+    // As if the node had joined with that token, and its root had left the CA's history since.
+    mesh.nodes[index].stop();
+    let directory = CredentialsDir::new(mesh.nodes[index].credentials());
+    let mut credentials = directory.load().unwrap().unwrap();
+    let root = |token: &str| Some(token.parse::<Token>().unwrap().root);
+    assert_eq!(credentials.profile.token_root, root(&token));
+    credentials.profile.token_root = root(&unknown);
+    directory.save(&credentials).unwrap();
+    mesh.nodes[index].start();
+    wait_for_problem(&mesh, false);
+}
+
+#[test]
+fn a_server_cannot_join_with_the_address_of_another_one() {
+    let mut mesh = SecureMesh::start(2);
+    let token = mesh.token("server", &[]);
+    let copied = mesh.nodes[1].address(2380).to_string();
+    let node = mesh
+        .prepare_join(&token)
+        .with(&["--advertise-peer-addr", &copied]);
+    assert_fails(&node, 2, &format!("another machine at {copied}"));
+    assert_eq!(listed(&mesh, &token)["used"], 0);
 }

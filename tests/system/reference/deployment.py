@@ -145,6 +145,7 @@ class Deployment:
 
     def join(self, place: str) -> None:
         self.boot(place, "join", self.operate("token", "create", "--role=server").strip())
+        self.nodes[place].process.wait_for("Joined mesh")
 
     def start_instances(self, place: str) -> None:
         # Forward auth dials the machine's loopback, where the isolated `web` cannot be reached.

@@ -260,19 +260,31 @@ fn remedy(message: &str) -> Option<&'static str> {
 
 impl From<mesh_identity::client::Error> for CommandError {
     fn from(error: mesh_identity::client::Error) -> Self {
-        use mesh_identity::client::Error;
+        use mesh_identity::client::{Error, FailureKind};
         match error {
             Error::Refused(message) => Self::new(ErrorKind::Refused, message),
             Error::Foreign(_) => Self::new(
                 ErrorKind::Refused,
                 format!("{error}; use a token from the mesh that runs there now"),
             ),
-            Error::Unreachable(_) => Self::new(
-                ErrorKind::Unreachable,
-                format!(
-                    "{error}; check that a server is running, and that no firewall blocks its port"
-                ),
-            ),
+            Error::Unreachable(_) => {
+                let failure = error.main_failure();
+                let message = match failure.map(|it| (it.kind, &it.reason)) {
+                    Some((FailureKind::NoQuorum, reason)) => reason.clone(),
+                    Some((FailureKind::Closed, _)) => {
+                        format!(
+                            "{error}; start the server there, or use a token from one that runs"
+                        )
+                    }
+                    Some((FailureKind::Silent, _)) => format!(
+                        "{error}; check that the machine is on, and that no firewall blocks its port"
+                    ),
+                    Some((FailureKind::Other, _)) | None => {
+                        format!("{error}; check the address, and run `skein status` on a server")
+                    }
+                };
+                Self::new(ErrorKind::Unreachable, message)
+            }
             Error::Clock(_) | Error::InvalidRoots(_) => Self::failed(error.to_string()),
         }
     }

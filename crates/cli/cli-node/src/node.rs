@@ -4,11 +4,13 @@
 
 mod addresses;
 mod advertised;
+mod arrival;
 mod detection;
 mod flags;
 mod init;
 mod join;
 mod launch;
+mod machine;
 mod outbound;
 mod own_session;
 mod owner;
@@ -215,6 +217,7 @@ impl Node {
         } else {
             return Ok(FleetOptions {
                 advertise: None,
+                token_root: None,
                 servers: ServerAddress::all(&self.server),
                 tls_names: self.tls_san.iter().map(Host::to_string).collect(),
                 remove_dead_agents_after: limit,

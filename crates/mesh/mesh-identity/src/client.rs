@@ -9,6 +9,6 @@ mod roll_call;
 mod servers;
 
 pub use enrollment::{Applicant, Enrollment, Grant};
-pub use error::{Error, Failure, check_clock};
+pub use error::{Error, Failure, FailureKind, NO_QUORUM_REFUSAL, REFUSAL_KEY, check_clock};
 pub use renewal::{Renewal, renew_from, renew_from_restored, renew_on};
 pub use roll_call::RollCall;

@@ -10,7 +10,7 @@ use crate::ca::Subject;
 use crate::certificate::Certificate;
 use crate::gossip::GossipKeys;
 use crate::id::{IdentityId, Role, SpiffeId};
-use crate::key::{KeyPair, PublicKey};
+use crate::key::{Fingerprint, KeyPair, PublicKey};
 use crate::record::{IdentityRecord, Labels};
 use crate::trust::Trust;
 
@@ -41,6 +41,10 @@ pub struct Profile {
     /// The addresses from `--server`, at which to look for the servers besides the listed ones.
     #[serde(default)]
     pub servers: Vec<HostPort>,
+    /// The root in the last token of `skein join` that was from this mesh. A unit repeats its token
+    /// long after that root has left the CA's history.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token_root: Option<Fingerprint>,
 }
 
 impl Profile {
@@ -57,7 +61,13 @@ impl Profile {
             local_client_addr: None,
             tls_names: Vec::new(),
             servers: Vec::new(),
+            token_root: None,
         }
+    }
+
+    /// Whether a token with `root` is known to be from the mesh of `trust`.
+    pub fn recognises_token(&self, trust: &Trust, root: Fingerprint) -> bool {
+        self.token_root == Some(root) || trust.has_had_root(root)
     }
 
     /// What its certificates certify.

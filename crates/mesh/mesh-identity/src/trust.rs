@@ -193,6 +193,15 @@ impl Trust {
             .map_or(&self.active_root, |it| &it.certificate)
     }
 
+    /// Whether `root` is one of the mesh's roots, as far back as the history goes.
+    pub fn has_had_root(&self, root: Fingerprint) -> bool {
+        let mut known = self
+            .roots()
+            .chain(&self.history)
+            .chain([self.lasting_root()]);
+        known.any(|it| it.fingerprint() == root)
+    }
+
     /// The server with the identity `id`.
     pub fn server(&self, id: IdentityId) -> Option<&Server> {
         self.servers.iter().find(|server| server.id == id)

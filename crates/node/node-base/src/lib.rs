@@ -11,4 +11,5 @@ pub mod last_known_good;
 pub mod leader;
 pub mod net;
 pub mod options;
+pub mod remedy;
 pub mod state;

@@ -183,6 +183,11 @@ impl StoreServer {
         &self.store
     }
 
+    /// This node's view of the other members.
+    pub fn liveness(&self) -> &dyn Liveness {
+        &*self.liveness
+    }
+
     /// The write path, for the node's own services.
     pub fn writer(&self) -> Writer {
         self.writer.clone()

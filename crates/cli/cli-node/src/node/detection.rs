@@ -11,6 +11,7 @@ use node_base::options::addresses::AddressFlags;
 use node_base::options::fleet::AdvertisedHost;
 
 use super::advertised::host_of_flags;
+use super::machine;
 
 /// The host, and what the operator should know about it.
 #[derive(Default)]
@@ -35,14 +36,18 @@ pub(super) fn choose(
     trust: &Trust,
     given: &[HostPort],
 ) -> Choice {
-    let remembered = profile
+    let remembered: Option<Host> = profile
         .advertise
         .as_ref()
         .and_then(|host| host.parse().ok());
     let is_given = profile.is_advertise_detected == Some(false) || host_of_flags(flags).is_some();
-    let previous = match flags.advertise.clone().or(remembered) {
+    let previous = match flags.advertise.clone().or_else(|| remembered.clone()) {
         Some(Host::Ip(ip)) if !is_given && !ip.is_loopback() => ip,
-        Some(host) => return Choice::new(host, false, None),
+        Some(host) => {
+            let is_new = remembered.as_ref() != Some(&host);
+            let notice = is_new.then(|| machine::nat_or_mistake(&host)).flatten();
+            return Choice::new(host, false, notice);
+        }
         // It was restored before its machine had a route.
         None if profile.is_advertise_detected == Some(true) && !is_given => {
             let routed = node_base::net::routes::default_route_ip().map(Host::Ip);

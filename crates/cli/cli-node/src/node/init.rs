@@ -1,14 +1,16 @@
 //! `skein init`: founds a mesh with the built-in CA, or opens that of `skein serve` to other
 //! machines, and runs its first node.
 
-use std::io::{self, Write};
+mod report;
+
+use std::io;
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use cli_base::client::options::{OutputFlag, duration, variable};
 use cli_base::error::CommandError;
-use cli_base::output::{Format, Output, Report};
+use cli_base::output::{Format, Output};
 use control_api::identity::CreateTokenRequest;
 use control_api::identity::identity_client::IdentityClient;
 use mesh_identity::{
@@ -18,8 +20,9 @@ use model::Host;
 use node_base::options::NodeOptions;
 use node_trust::identity::founding::{FIRST_TOKEN_USES, FoundingOptions};
 use proxy_config::Time;
-use serde::Serialize;
 
+use self::report::InitReport;
+use super::arrival::Arrival;
 use super::flags::Node;
 use super::owner::act_as_owner;
 use super::standalone::{self, ServeRecord};
@@ -37,7 +40,8 @@ default listen on all interfaces, or only on the advertised address if that is l
 and --advertise are remembered.
 
 The data directory of `skein serve` becomes the first server, with its config and certificates. On
-any other that is already set up, it just runs the node.
+any other that is already set up, it just runs the node; on a terminal, a lone server then prints a
+new token.
 
 For ports, limits, snapshots and more, it also takes the flags in `skein node --help`.")]
 pub struct Init {
@@ -70,7 +74,7 @@ impl Init {
         let node = self.node.with_config_file()?;
         if node.credentials_dir().is_set_up() {
             let Some(record) = ServeRecord::of_standalone(&node.data_dir())? else {
-                return node.resolve();
+                return restart(node, output);
             };
             if self.trust_domain.is_some() || self.certificate_ttl != standalone::CERTIFICATE_TTL {
                 return Err(CommandError::usage(
@@ -99,17 +103,35 @@ impl Init {
         // The mesh exists now, so it runs even if standard output is closed.
         let _ = output.stream(&InitReport {
             token: (!is_output_journal()).then(|| token.encode()),
-            data_dir: options.data_dir.display().to_string(),
+            ..InitReport::new(&options, true)?
         });
         node.resolve_first(&host)
     }
+}
+
+/// Runs a node that is set up. A token goes only to a terminal, since a log would get one at every start.
+fn restart(node: Node, output: &Output<'_>) -> Result<Settings, CommandError> {
+    let credentials = node.credentials_dir().load()?;
+    let mut settings = node.resolve()?;
+    let Some(credentials) = credentials.filter(|_| output.is_terminal()) else {
+        return Ok(settings);
+    };
+    let (options, format) = (settings.options.clone(), output.format());
+    let is_alone =
+        matches!(&credentials.trust.servers[..], [only] if only.id == credentials.profile.id);
+    settings.after_start = Some(if is_alone {
+        Box::pin(invite(InitReport::new(&options, false)?, options, format))
+    } else {
+        Box::pin(Arrival::new(&credentials, false).report(options, format))
+    });
+    Ok(settings)
 }
 
 fn first_host(node: &Node, output: &mut Output<'_>) -> Host {
     node.advertised_host(&[]).unwrap_or_else(|| {
         output.note(
             "this machine has no default route, so the mesh is confined to 127.0.0.1; for \
-             other machines to join, run `init` with --advertise HOST on an empty data directory",
+             other machines to join, run `init` again with --advertise HOST",
         );
         Host::Ip(Ipv4Addr::LOCALHOST.into())
     })
@@ -151,22 +173,28 @@ fn open_standalone(
             roots.join(",")
         ));
     }
-    let report = report_opening(settings.options.clone(), output.format());
-    settings.after_start = Some(Box::pin(report));
+    let report = InitReport::new(&settings.options, true)?;
+    settings.after_start = Some(Box::pin(invite(
+        report,
+        settings.options.clone(),
+        output.format(),
+    )));
     Ok(settings)
 }
 
-/// Prints the `skein join` command. The site keeps running if that fails.
-async fn report_opening(options: NodeOptions, format: Format) -> Result<(), CommandError> {
-    let mut token = None;
+/// Prints `report` with a new token. The node keeps running if that fails.
+async fn invite(
+    mut report: InitReport,
+    options: NodeOptions,
+    format: Format,
+) -> Result<(), CommandError> {
     if !is_output_journal() {
         match Box::pin(server_token(&options)).await {
-            Ok(created) => token = Some(created),
+            Ok(created) => report.token = Some(created),
             Err(error) => tracing::warn!(%error, "failed to create a token for more servers"),
         }
     }
-    let data_dir = options.data_dir.display().to_string();
-    let _ = Output::standard(format).stream(&InitReport { token, data_dir });
+    let _ = Output::standard(format).stream(&report);
     Ok(())
 }
 
@@ -188,36 +216,4 @@ async fn server_token(options: &NodeOptions) -> Result<String, CommandError> {
 fn is_output_journal() -> bool {
     let stream = rustix::fs::fstat(io::stdout()).map(|it| format!("{}:{}", it.st_dev, it.st_ino));
     stream.is_ok_and(|stream| variable("JOURNAL_STREAM").is_some_and(|journal| journal == *stream))
-}
-
-#[derive(Serialize)]
-struct InitReport {
-    token: Option<String>,
-    data_dir: String,
-}
-
-impl Report for InitReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "Founded a mesh.")?;
-        if let Some(token) = &self.token {
-            writeln!(
-                out,
-                "To add up to four servers within the next hour, run this on each:"
-            )?;
-            writeln!(out)?;
-            writeln!(out, "  skein join {token}")?;
-            writeln!(out)?;
-        }
-        writeln!(
-            out,
-            "To create a token for `skein login` (other roles: viewer, monitor, agent, server), run this here:"
-        )?;
-        writeln!(out)?;
-        let data_dir = &self.data_dir;
-        writeln!(
-            out,
-            "  skein token create --data-dir {data_dir} --role admin"
-        )?;
-        writeln!(out)
-    }
 }

@@ -17,6 +17,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits until the node accepts writes, and until other commands find it through its data directory.
 pub(super) async fn open(node: &NodeOptions) -> Result<Session, CommandError> {
+    retry(|| try_open(node)).await
+}
+
+/// Like [`open`], without waiting.
+pub(super) async fn try_open(node: &NodeOptions) -> Result<Session, CommandError> {
     // No login or environment variable may direct this session to another mesh.
     let options = Options {
         endpoints: Vec::new(),
@@ -32,7 +37,7 @@ pub(super) async fn open(node: &NodeOptions) -> Result<Session, CommandError> {
         password: None,
         password_file: None,
     };
-    retry(|| attempt(node, &options)).await
+    Box::pin(attempt(node, &options)).await
 }
 
 /// Repeats `step` until it succeeds. At the timeout, returns its last error.

@@ -139,7 +139,7 @@ impl Enrollment {
         F: Future<Output = Result<T, Status>> + Send,
     {
         let deadline = Instant::now() + self.timeout;
-        let mut first_error = None;
+        let mut best_error: Option<Error> = None;
         loop {
             let timeouts = Timeouts {
                 total: deadline.saturating_duration_since(Instant::now()),
@@ -156,8 +156,11 @@ impl Enrollment {
             if let Some(error) = self.clock_error.get() {
                 return Err(error.clone());
             }
-            // The last round may only have run out of time, so the first has the better reasons.
-            let error = first_error.get_or_insert(error);
+            // The last round may only have run out of time, and the first may predate the detection
+            // of a lost quorum.
+            let rank = |error: &Error| error.main_failure().map(|it| it.kind);
+            best_error.take_if(|best| rank(best) < rank(&error));
+            let error = best_error.get_or_insert(error);
             if Instant::now() + RETRY_PAUSE >= deadline {
                 return Err(error.clone());
             }
@@ -220,6 +223,7 @@ fn decode_credentials(response: api::JoinResponse, key: KeyPair) -> Result<Crede
             local_client_addr: None,
             tls_names: Vec::new(),
             servers: Vec::new(),
+            token_root: None,
         },
         key,
         certificate,

@@ -10,6 +10,11 @@ use crate::certificate::BACKDATE_SECONDS;
 /// beyond which a new certificate would not be valid yet on the slower machine.
 const CLOCK_SKEW_SECONDS_MAX: u64 = BACKDATE_SECONDS - 60;
 
+/// The metadata with the reason for a refusal, for programs.
+pub const REFUSAL_KEY: &str = "skein-refusal";
+/// The reason that a server gives when it cannot check a token for lack of a quorum.
+pub const NO_QUORUM_REFUSAL: &str = "no-quorum";
+
 /// Why joining or renewing failed. Each message is one line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -37,6 +42,31 @@ pub struct Failure {
     pub server: HostPort,
     /// The cause.
     pub reason: String,
+    /// The kind of cause, which decides the remedy.
+    pub kind: FailureKind,
+}
+
+/// The kinds of [`Failure`], from the least to the most informative.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FailureKind {
+    /// Nothing came back from the address.
+    Silent,
+    /// The machine refused the connection.
+    Closed,
+    /// Something responded, but did not complete the call.
+    Other,
+    /// The server has no quorum, and the reason names the servers that are down.
+    NoQuorum,
+}
+
+impl Error {
+    /// Of the servers that did not complete the call, the one that shows the cause best.
+    pub fn main_failure(&self) -> Option<&Failure> {
+        match self {
+            Self::Unreachable(failures) => failures.iter().max_by_key(|it| it.kind),
+            _ => None,
+        }
+    }
 }
 
 impl fmt::Display for Failure {

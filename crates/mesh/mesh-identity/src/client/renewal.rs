@@ -85,7 +85,11 @@ pub async fn renew_on(
         Err(status) => Err(match classify(&status) {
             AttemptError::Refused(message) => Error::Refused(message),
             AttemptError::Foreign => Error::Foreign(server),
-            AttemptError::Other(reason) => Error::Unreachable(vec![Failure { server, reason }]),
+            AttemptError::Failed(kind, reason) => Error::Unreachable(vec![Failure {
+                server,
+                reason,
+                kind,
+            }]),
         }),
     }
 }

@@ -1,5 +1,6 @@
 //! Makes one call on whichever server completes it first.
 
+use std::io;
 use std::time::Duration;
 
 use control_api::identity::enrollment_client::EnrollmentClient;
@@ -10,7 +11,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use super::error::{Error, Failure};
+use super::error::{Error, Failure, FailureKind, NO_QUORUM_REFUSAL, REFUSAL_KEY};
 use crate::id::{Role, SpiffeId};
 
 /// The servers to try, in order of preference.
@@ -37,7 +38,7 @@ pub(super) struct Reply<T> {
 pub(super) enum AttemptError {
     Refused(String),
     Foreign,
-    Other(String),
+    Failed(FailureKind, String),
 }
 
 impl Servers {
@@ -75,7 +76,12 @@ impl Servers {
                 let (dialer, call) = (self.dialer.clone(), call.clone());
                 attempts.spawn(async move {
                     let result = timeout_at(deadline, attempt(server.clone(), dialer, call)).await;
-                    let timed_out = |_| Err(AttemptError::Other("timed out".to_owned()));
+                    let timed_out = |_| {
+                        Err(AttemptError::Failed(
+                            FailureKind::Silent,
+                            "timed out".to_owned(),
+                        ))
+                    };
                     (server, result.unwrap_or_else(timed_out))
                 });
             }
@@ -88,7 +94,11 @@ impl Servers {
                 Ok(value) => return Ok(Reply { server, value }),
                 Err(AttemptError::Refused(message)) => return Err(Error::Refused(message)),
                 Err(AttemptError::Foreign) => foreign = Some(server),
-                Err(AttemptError::Other(reason)) => failures.push(Failure { server, reason }),
+                Err(AttemptError::Failed(kind, reason)) => failures.push(Failure {
+                    server,
+                    reason,
+                    kind,
+                }),
             }
         }
         match foreign {
@@ -96,7 +106,12 @@ impl Servers {
             // Another mesh may have taken over the address of just one server.
             _ => {
                 let reason = "it belongs to another mesh".to_owned();
-                failures.extend(foreign.map(|server| Failure { server, reason }));
+                let kind = FailureKind::Other;
+                failures.extend(foreign.map(|server| Failure {
+                    server,
+                    reason,
+                    kind,
+                }));
                 Err(Error::Unreachable(failures))
             }
         }
@@ -117,6 +132,11 @@ where
 }
 
 pub(super) fn classify(status: &Status) -> AttemptError {
+    let refusal = status.metadata().get(REFUSAL_KEY);
+    let kind = match refusal {
+        Some(reason) if reason == NO_QUORUM_REFUSAL => FailureKind::NoQuorum,
+        _ => FailureKind::Other,
+    };
     match status.code() {
         _ if std::error::Error::source(status).is_some() => transport_error(status),
         Code::PermissionDenied
@@ -125,8 +145,10 @@ pub(super) fn classify(status: &Status) -> AttemptError {
         | Code::AlreadyExists
         | Code::FailedPrecondition
         | Code::InvalidArgument => AttemptError::Refused(message(status)),
-        code if status.message().is_empty() => AttemptError::Other(code.description().to_owned()),
-        _ => AttemptError::Other(message(status)),
+        code if status.message().is_empty() => {
+            AttemptError::Failed(kind, code.description().to_owned())
+        }
+        _ => AttemptError::Failed(kind, message(status)),
     }
 }
 
@@ -149,7 +171,16 @@ fn transport_error(mut error: &(dyn std::error::Error + 'static)) -> AttemptErro
     while let Some(source) = error.source() {
         error = source;
     }
-    AttemptError::Other(error.to_string())
+    let kind = match error.downcast_ref::<io::Error>().map(io::Error::kind) {
+        Some(io::ErrorKind::ConnectionRefused) => FailureKind::Closed,
+        Some(
+            io::ErrorKind::TimedOut
+            | io::ErrorKind::HostUnreachable
+            | io::ErrorKind::NetworkUnreachable,
+        ) => FailureKind::Silent,
+        _ => FailureKind::Other,
+    };
+    AttemptError::Failed(kind, error.to_string())
 }
 
 /// The error of a response that cannot be used, after which another server is tried.

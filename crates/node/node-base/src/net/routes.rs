@@ -35,6 +35,17 @@ pub fn is_local_ip(ip: IpAddr) -> bool {
     }
 }
 
+/// The addresses of all of this machine's interfaces. Blocks.
+pub fn machine_addresses() -> Vec<IpAddr> {
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let ips = interfaces.filter_map(|interface| {
+        let address = interface.address?;
+        let ipv4 = address.as_sockaddr_in().map(|it| IpAddr::V4(it.ip()));
+        ipv4.or_else(|| address.as_sockaddr_in6().map(|it| IpAddr::V6(it.ip())))
+    });
+    ips.collect()
+}
+
 /// The address from which this machine reaches `servers`, other than over loopback. Blocks.
 ///
 /// A specific route is preferred, because the default route also leads to addresses that are no

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mesh_identity::Fingerprint;
 use model::{Host, HostPort};
 
 /// The settings that only a node with the built-in CA has.
@@ -11,6 +12,8 @@ pub struct FleetOptions {
     pub advertise: Option<AdvertisedHost>,
     /// Client addresses at which to look for the servers if none of the listed ones responds.
     pub servers: Vec<HostPort>,
+    /// The root in the token that `skein join` was given.
+    pub token_root: Option<Fingerprint>,
     /// Further hosts for a server's certificate.
     pub tls_names: Vec<String>,
     /// How long an agent may be down before this server, as leader, removes it.

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use node_base::blocking;
+use node_base::net::routes::machine_addresses;
 use proxy_config::Address;
 use rustix::fs::{Mode, OFlags};
 use service_local::owner::{self, Owner};
@@ -254,16 +255,6 @@ impl<'a> OwnerCheck<'a> {
             ..OwnSocket::at(Address::Unix(path.to_string_lossy().into()))
         }))
     }
-}
-
-fn machine_addresses() -> Vec<IpAddr> {
-    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let ips = interfaces.filter_map(|interface| {
-        let address = interface.address?;
-        let ipv4 = address.as_sockaddr_in().map(|it| IpAddr::V4(it.ip()));
-        ipv4.or_else(|| address.as_sockaddr_in6().map(|it| IpAddr::V6(it.ip())))
-    });
-    ips.collect()
 }
 
 #[cfg(test)]

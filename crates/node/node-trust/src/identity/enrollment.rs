@@ -3,6 +3,7 @@
 //! Its callers have no certificate, so each call proves a token or a key before it does any work.
 
 mod applicant;
+mod quorum;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -177,7 +178,7 @@ impl Enrollment for EnrollmentService {
         request: Request<api::CheckRequest>,
     ) -> Result<Response<api::CheckResponse>, Status> {
         let request = request.into_inner();
-        let image = self.authority.records.image().await?;
+        let image = quorum::image(&self.authority, request.token.as_ref()).await?;
         let token = tokens::authenticate(&image, request.token.as_ref())?.value;
         tokens::check_usable(&token, unix_now())?;
         if !request.name.is_empty() {
@@ -205,7 +206,7 @@ impl Enrollment for EnrollmentService {
     ) -> Result<Response<api::JoinResponse>, Status> {
         let request = request.into_inner();
         let proof = request.token.as_ref();
-        let token = tokens::authenticate(&self.authority.records.image().await?, proof)?;
+        let token = tokens::authenticate(&quorum::image(&self.authority, proof).await?, proof)?;
         let applicant = Applicant::verify(&request, token.value.id)?;
         let _permit = self.join_permit.lock().await;
         if token.value.replace {

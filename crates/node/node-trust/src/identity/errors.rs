@@ -2,12 +2,10 @@
 
 use std::fmt::Display;
 
+use mesh_identity::client::REFUSAL_KEY;
 use store_api::verdict::Proposed;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
-
-/// The metadata with the reason for a refusal, for programs.
-const REFUSAL_KEY: &str = "skein-refusal";
 
 pub(crate) fn error(code: Code, message: impl Display) -> Status {
     Proposed::No.mark(Status::new(code, format!("skein: {message}")))
@@ -28,7 +26,7 @@ pub(crate) fn refusal(code: Code, reason: &'static str, message: impl Display) -
 pub(crate) fn removed() -> Status {
     let message = "this identity was removed from the mesh; with a new token, run `skein login` \
                    for a login, `skein join --rejoin` on an agent, and `skein join` on a server \
-                   with an empty data directory";
+                   after moving its data directory aside";
     refusal(Code::PermissionDenied, "removed", message)
 }
 

@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 
 use mesh_gossip::KeyRing;
 use mesh_identity::{
-    Certificate, Credentials, CredentialsDir, DirectoryError, GossipKeys, Profile, RenewalError,
-    Trust, unix_now,
+    Certificate, Credentials, CredentialsDir, DirectoryError, Fingerprint, GossipKeys, Profile,
+    RenewalError, Trust, unix_now,
 };
 use mesh_link::ServerLink;
 use model::{Host, HostPort};
 use node_base::net::routes::{is_local_ip, is_on_default_route};
 use node_base::options::NodeOptions;
+use node_base::remedy::move_aside_command;
 use parking_lot::{Mutex, MutexGuard};
 use tls::{LoadError, MeshCredentials, ServerCheck, date};
 use tokio::sync::watch;
@@ -21,7 +22,7 @@ use tokio::sync::watch;
 /// What a removed node logs and reports.
 const REMOVED: &str = "this node was removed from the mesh and is locked out; to add it again \
                        with a new token, run `skein join --rejoin` on an agent, and on a server \
-                       empty its data directory and run `skein join`";
+                       move its data directory aside and run `skein join`";
 /// How long a call from another mesh is reported. That mesh repeats it within seconds.
 const OTHER_MESH_TIME: Duration = Duration::from_secs(15);
 
@@ -80,6 +81,10 @@ pub struct LocalIdentity(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     profile: Profile,
+    /// The root in the token that this node was started with.
+    token_root: Option<Fingerprint>,
+    /// The remedy for a token from another mesh.
+    move_aside: String,
     directory: CredentialsDir,
     credentials: watch::Sender<Credentials>,
     /// Follows `credentials`, for the readers that need only this and must not copy it.
@@ -116,6 +121,8 @@ impl LocalIdentity {
         }
         profile.tls_names.clone_from(&options.tls_names);
         profile.servers.clone_from(&options.servers);
+        let is_own = |root: &Fingerprint| credentials.trust.has_had_root(*root);
+        profile.token_root = options.token_root.filter(is_own).or(profile.token_root);
         profile.local_client_addr = client.behind_nat(is_local_ip);
         let trust = watch::Sender::new(Arc::new(credentials.trust.clone()));
         let tls = credentials.to_tls()?;
@@ -123,8 +130,10 @@ impl LocalIdentity {
         if let Some(local) = credentials.profile.local_client_addr.clone() {
             link.redirect(client.advertise.clone(), local);
         }
-        Ok(Some(Self(Arc::new(Inner {
+        let identity = Self(Arc::new(Inner {
             profile: credentials.profile.clone(),
+            token_root: options.token_root,
+            move_aside: move_aside_command(&node.data_dir),
             directory,
             link,
             trust,
@@ -133,7 +142,11 @@ impl LocalIdentity {
             removed: watch::Sender::new(false),
             problems: Mutex::default(),
             counters: Counters::default(),
-        }))))
+        }));
+        if let Some(warning) = identity.token_warning() {
+            tracing::warn!("{warning}");
+        }
+        Ok(Some(identity))
     }
 
     /// The id, role, name and labels.
@@ -209,9 +222,23 @@ impl LocalIdentity {
         (is_alone && time.elapsed() < OTHER_MESH_TIME).then(|| {
             format!(
                 "another mesh is contacting this address from {}; if this machine lost its disk, \
-                 empty the data directory and run `skein join` or restore a backup; otherwise run \
+                 move the data directory aside and run `skein join` or restore a backup; otherwise run \
                  `skein member remove` in that mesh, or stop it",
                 from.ip()
+            )
+        })
+    }
+
+    /// Set if `skein join` was given a token that is not known to be from this node's mesh. A newer
+    /// trust document may show that it is.
+    fn token_warning(&self) -> Option<String> {
+        let (root, trust) = (self.0.token_root?, self.trust());
+        (!self.profile().recognises_token(&trust, root)).then(|| {
+            format!(
+                "this node runs the mesh {} of its data directory, and its join token is from another \
+                 mesh or very old; to join the token's mesh, stop the node, run `{}` and start it \
+                 again; to stay, start it without the token",
+                trust.mesh_id, self.0.move_aside
             )
         })
     }
@@ -229,6 +256,7 @@ impl LocalIdentity {
             .or_else(|| problems.address.clone())
             .or(other_mesh)
             .or_else(|| problems.copy_warning())
+            .or_else(|| self.token_warning())
     }
 
     pub fn certificate(&self) -> Certificate {

@@ -6,11 +6,12 @@ use std::time::Duration;
 use cli_base::client::enrollment::{enroll, unless_resuming};
 use cli_base::client::server_address::ServerAddress;
 use cli_base::error::CommandError;
-use mesh_identity::client::{Applicant, Enrollment, Grant};
+use mesh_identity::client::{Applicant, Enrollment, Error, Grant};
 use mesh_identity::{CredentialsDir, Role, Token};
 use model::{Host, HostPort};
 use node_base::options::NodeOptions;
 
+use super::reachability;
 use crate::node::flags::Node;
 use crate::node::preflight;
 
@@ -51,7 +52,15 @@ pub(super) async fn join(
     timeout: Duration,
 ) -> Result<Host, CommandError> {
     let mut enrollment = enrollment(node, token, timeout)?;
-    let grant = unless_resuming(enrollment.check(None, None).await, dir)?;
+    let grant = match enrollment.check(None, None).await {
+        // A provisioned token names servers that may not have started yet.
+        Err(error @ (Error::Unreachable(_) | Error::Foreign(_)))
+            if token.provisioning.is_none() =>
+        {
+            return Err(reachability::explain(error, &servers(node, token)));
+        }
+        checked => unless_resuming(checked, dir)?,
+    };
     // The address that was dialled may be a tunnel or a load balancer.
     let host = match grant.as_ref().and_then(|it| it.server.gossip.clone()) {
         Some(server) => host(node, &[server]),
@@ -109,34 +118,23 @@ async fn check(
              token create --role server` or `--role agent`"
         )));
     }
-    // The server's test of the peer port would reach the server itself, and pass.
-    let own = addresses.gossip.advertise.host();
-    let is_remote = |server: &HostPort| !server.host().is_loopback();
-    if own.is_loopback() && grant.server.gossip.as_ref().is_some_and(is_remote) {
-        return Err(CommandError::usage(format!(
-            "the other nodes cannot reach this one at {own}; set --advertise to an address of this \
-             machine that they can reach"
-        )));
-    }
     preflight::check_common_ports(addresses)?;
-    let peer = (role == Role::Server).then_some(&addresses.peer);
-    if peer.is_some() {
+    let is_server = role == Role::Server;
+    if is_server {
         preflight::check_store_ports(addresses)?;
     }
-    let _listeners = peer.map(preflight::listen);
-    let peer = peer.map(|port| &port.advertise);
-    let checked = unless_resuming(enrollment.check(Some(&options.name), peer).await, dir)?;
-    if let Some((peer, error)) = peer.zip(checked.and_then(|it| it.peer_error)) {
-        return Err(CommandError::failed(format!(
-            "the mesh cannot connect to this machine's peer port {peer}: {error}; allow TCP on that \
-             port between all servers, or correct --advertise"
-        )));
+    reachability::check_own_address(addresses, grant)?;
+    let listeners = is_server.then(|| preflight::listen(&addresses.peer));
+    let peer = is_server.then_some(&addresses.peer.advertise);
+    let checked = match enrollment.check(Some(&options.name), peer).await {
+        // The name may be taken by an earlier attempt, whose address need not be this one's.
+        Err(Error::Refused(_)) if dir.key_file().exists() => enrollment.check(None, peer).await,
+        checked => checked,
+    };
+    if let (Some(checked), Some(peer), Some(listeners)) =
+        (unless_resuming(checked, dir)?, peer, &listeners)
+    {
+        reachability::check_dial_back(peer, listeners, checked.peer_error).await?;
     }
-    if let Some(address) = peer.and(grant.server.peer.as_ref()) {
-        preflight::probe_peer_port(address).await?;
-    }
-    match &grant.server.gossip {
-        Some(address) => preflight::probe_gossip_port(address).await,
-        None => Ok(()),
-    }
+    reachability::check_server(grant, is_server).await
 }

@@ -27,19 +27,12 @@ pub(super) async fn run(
     timeout: Duration,
     output: &mut Output<'_>,
 ) -> Result<(), CommandError> {
-    let current = node.credentials_dir().load()?;
-    // One unit file may serve all nodes.
-    let Some(current) = current.filter(|it| it.profile.role == Role::Agent) else {
+    let Some(current) = node.credentials_dir().load()? else {
         return Ok(());
     };
     // The token's servers may be gone. Those that the agent knows count if the token is for their CA.
     let (mut token, trust) = (token.clone(), &current.trust);
-    if trust
-        .history
-        .iter()
-        .chain([trust.lasting_root()])
-        .any(|root| root.fingerprint() == token.root)
-    {
+    if trust.has_had_root(token.root) {
         token
             .servers
             .retain(|server| trust.client_addresses().all(|known| known != server));

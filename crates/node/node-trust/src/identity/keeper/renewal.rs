@@ -177,6 +177,7 @@ async fn request(identity: &LocalIdentity, server: HostPort) -> Result<Renewal, 
             Err(client::Error::Unreachable(vec![client::Failure {
                 server,
                 reason,
+                kind: client::FailureKind::Other,
             }]))
         }
     }

@@ -1,0 +1,90 @@
+//! What `skein init` prints: the mesh, its address, and the commands to run next.
+
+use std::io::{self, Write};
+use std::path::Path;
+
+use cli_base::client::identity::DEFAULT_DATA_DIR;
+use cli_base::error::CommandError;
+use cli_base::output::Report;
+use mesh_identity::CredentialsDir;
+use node_base::options::NodeOptions;
+use node_base::remedy::shell_word;
+use serde::Serialize;
+
+use crate::node::machine;
+
+#[derive(Serialize)]
+pub(super) struct InitReport {
+    pub(super) token: Option<String>,
+    pub(super) data_dir: String,
+    pub(super) mesh_id: String,
+    pub(super) address: String,
+    /// Why `address` may be the wrong one.
+    #[serde(skip)]
+    pub(super) doubt: Option<String>,
+    #[serde(skip)]
+    pub(super) is_new: bool,
+}
+
+impl InitReport {
+    /// The report of a node that is set up, without a token.
+    pub(super) fn new(options: &NodeOptions, is_new: bool) -> Result<Self, CommandError> {
+        let credentials = CredentialsDir::of_node(&options.data_dir).load()?;
+        let host = options.addresses.client.advertise.host();
+        let others = machine::other_addresses(&host);
+        let alternatives =
+            || (!others.is_empty()).then(|| format!("This machine also has {}", others.join(", ")));
+        Ok(Self {
+            token: None,
+            data_dir: options.data_dir.display().to_string(),
+            mesh_id: credentials
+                .iter()
+                .map(|it| it.trust.mesh_id.to_string())
+                .collect(),
+            address: host.to_string(),
+            doubt: machine::mismatch(&host).or_else(alternatives),
+            is_new,
+        })
+    }
+}
+
+impl Report for InitReport {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let (mesh, address) = (&self.mesh_id, &self.address);
+        if self.is_new {
+            writeln!(out, "Founded mesh {mesh} on {address}.")?;
+        } else {
+            writeln!(out)?;
+            writeln!(out, "This is the only server of mesh {mesh}, on {address}.")?;
+        }
+        if let Some(doubt) = &self.doubt {
+            writeln!(out, "{doubt}.")?;
+            writeln!(
+                out,
+                "If the other machines cannot reach {address}, restart this command with --advertise."
+            )?;
+        }
+        let flag = format!(" --data-dir {}", shell_word(Path::new(&self.data_dir)));
+        if let Some(token) = &self.token {
+            let flag = if self.data_dir == DEFAULT_DATA_DIR {
+                ""
+            } else {
+                &flag
+            };
+            writeln!(
+                out,
+                "To add up to four servers within the next hour, run this on each:"
+            )?;
+            writeln!(out)?;
+            writeln!(out, "  skein join {token}{flag}")?;
+            writeln!(out)?;
+        }
+        writeln!(
+            out,
+            "To create a token for `skein login` (other roles: viewer, monitor, agent, server), run this here:"
+        )?;
+        writeln!(out)?;
+        writeln!(out, "  skein token create{flag} --role admin")?;
+        writeln!(out)
+    }
+}

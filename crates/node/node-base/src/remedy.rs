@@ -1,0 +1,46 @@
+//! Commands that errors and warnings ask the operator to paste into a shell.
+
+use std::path::{Path, PathBuf};
+
+/// `path` as one word of a shell command.
+pub fn shell_word(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "/._-".contains(it);
+    if text.chars().all(is_plain) {
+        text.into_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
+/// The command that makes way for a new data directory. It keeps the old one, which may be the only
+/// copy of a mesh. Blocks.
+pub fn move_aside_command(data_dir: &Path) -> String {
+    let from = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
+    // Without a final slash.
+    let from = PathBuf::from_iter(from.components());
+    let mut to = from.clone();
+    // `mv` would put the directory inside an existing one.
+    while to == from || to.symlink_metadata().is_ok() {
+        to.as_mut_os_string().push(".old");
+    }
+    format!("mv {} {}", shell_word(&from), shell_word(&to))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_moved_aside_again_and_again_without_losing_one() {
+        let parent = tempfile::tempdir().unwrap();
+        let data_dir = parent.path().join("it's $mine/");
+        for count in 1..=3 {
+            std::fs::create_dir(&data_dir).unwrap();
+            let mut shell = std::process::Command::new("sh");
+            let moved = shell.arg("-c").arg(move_aside_command(&data_dir)).status();
+            assert!(moved.unwrap().success());
+            assert_eq!(parent.path().read_dir().unwrap().count(), count);
+        }
+    }
+}

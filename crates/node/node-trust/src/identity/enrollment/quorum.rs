@@ -1,0 +1,52 @@
+//! The error for a joining machine while the mesh has no quorum.
+
+use control_api::identity::TokenProof;
+use mesh_identity::client::NO_QUORUM_REFUSAL;
+use mesh_identity::unix_now;
+use mesh_report::quorum::{QuorumLoss, Voter};
+use store_mvcc::Image;
+use store_raft::{Member, Role};
+use store_server::MemberState;
+use tonic::{Code, Status};
+
+use crate::identity::authority::Authority;
+use crate::identity::{errors, tokens};
+
+/// A linearizable image. Without a quorum, the holder of a usable token learns which servers are down.
+pub(super) async fn image(
+    authority: &Authority,
+    proof: Option<&TokenProof>,
+) -> Result<Image, Status> {
+    let error = match authority.records.image().await {
+        Ok(image) => return Ok(image),
+        Err(error) => error,
+    };
+    let status = authority.server.store().status();
+    if status.quorum || status.voters.len() < 2 {
+        return Err(error);
+    }
+    let token = tokens::authenticate(&authority.records.local_image(), proof);
+    let is_usable = token.is_ok_and(|it| tokens::check_usable(&it.value, unix_now()).is_ok());
+    let is_down = |voter: &Member| match status.role {
+        _ if voter.id == status.id => false,
+        Role::Leader => !status.responsive.contains(&voter.id),
+        _ => authority.server.liveness().state(voter.id) != MemberState::Alive,
+    };
+    let loss = QuorumLoss::new(status.voters.iter().map(|voter| Voter {
+        name: &voter.name,
+        is_down: is_down(voter),
+    }));
+    let message = if is_usable && loss.lacks_majority() {
+        format!(
+            "{loss}; {}; a server needs the data directory that it joined with",
+            loss.remedy()
+        )
+    } else {
+        "no quorum; run `skein status` on a server to see why".to_owned()
+    };
+    Err(errors::refusal(
+        Code::Unavailable,
+        NO_QUORUM_REFUSAL,
+        message,
+    ))
+}
