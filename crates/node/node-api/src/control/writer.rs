@@ -231,8 +231,7 @@ impl ConfigWriter<'_> {
             request.accepted = std::mem::take(&mut written.assessed.accepted);
             write.deadline = self.deadline_after(assessor);
         } else if write.dry_run && has_effect {
-            let validated = self.dry_run(image, command, request.clone()).await?;
-            written.is_staged = validated.is_staged;
+            written.is_staged = (self.dry_run(image, command, request.clone()).await?).is_staged;
         }
         let mut version = None;
         if has_effect && !write.dry_run && !written.assessed.is_refused() {
