@@ -17,15 +17,16 @@ use super::display::{TEXT_BYTES_MAX, excerpt};
 const READS_MAX: usize = 16;
 /// After this time, the remaining keys of a page are listed without a summary.
 const PAGE_TIME: Duration = Duration::from_secs(10);
-/// A list shows nothing of a value whose key contains one of these, in either case.
-const SENSITIVE_WORDS: [&str; 7] = [
-    "password",
-    "passwd",
+/// A list shows nothing of a value whose key contains one of these in either case, or ends in `key`.
+const SENSITIVE_WORDS: [&str; 8] = [
+    "pass",
+    "pwd",
+    "dsn",
     "secret",
     "token",
     "credential",
     "private",
-    "apikey",
+    "salt",
 ];
 
 /// Adds a `summary` to the row of each key. Skein's own keys get none.
@@ -64,6 +65,7 @@ async fn read(store: &Client, key: Bytes) -> Option<Value> {
     let (kind, text) = match excerpt(&kv.value) {
         _ if is_sensitive(&kv.key) => ("hidden", None),
         None => ("binary", None),
+        Some(text) if holds_credentials(&text) => ("hidden", None),
         text => ("text", text),
     };
     let changed = last_change(store, &kv).await;
@@ -90,6 +92,51 @@ pub(super) async fn last_change(store: &Client, kv: &KeyValue) -> Option<Value> 
 
 fn is_sensitive(key: &[u8]) -> bool {
     let name = String::from_utf8_lossy(key).to_ascii_lowercase();
-    let name = name.replace(['-', '_'], "");
-    SENSITIVE_WORDS.iter().any(|word| name.contains(word))
+    name.ends_with("key") || SENSITIVE_WORDS.iter().any(|word| name.contains(word))
+}
+
+/// Whether `text` may be a URL with a password, or a document with a sensitive field.
+fn holds_credentials(text: &str) -> bool {
+    let has_user = |(_, rest): (&str, &str)| rest.contains('@') || rest.ends_with('…');
+    let names_a_key = text
+        .split([':', '='])
+        .rev()
+        .skip(1)
+        .any(|field| is_sensitive(field.trim_end_matches(['"', '\'', ' ']).as_bytes()));
+    names_a_key || text.contains("PRIVATE KEY") || text.split_once("://").is_some_and(has_user)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_hides_what_looks_like_a_secret() {
+        for key in [
+            "shop/db_pass",
+            "shop/stripe_key",
+            "shop/tls.key",
+            "API-KEY",
+            "a/Secret/b",
+        ] {
+            assert!(is_sensitive(key.as_bytes()), "{key}");
+        }
+        for value in [
+            "postgres://ann:hunter2@db/shop",
+            "-----BEGIN EC PRIVATE KEY----- MHcC",
+            r#"{"user": "ann", "password": "hunter2"}"#,
+            "HOST=db API_KEY=123",
+        ] {
+            assert!(holds_credentials(value), "{value}");
+        }
+        assert!(!is_sensitive(b"/skein/keys/shop/workers"));
+        for value in [
+            "4",
+            "https://example.com/a",
+            r#"{"host": "db1"}"#,
+            "no password needed",
+        ] {
+            assert!(!holds_credentials(value), "{value}");
+        }
+    }
 }
