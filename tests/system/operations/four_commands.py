@@ -2,7 +2,7 @@
 # tier: long
 # area: tls operations
 # summary: init, join and login on five machines, with HTTPS through a server failure and a CA rotation
-# needs: root ip unshare nsenter curl
+# needs: root ip unshare nsenter curl script
 """Sets up a mesh with one command per machine, and serves HTTPS through a failure and a CA rotation.
 
 Three servers, an agent and a laptop each get a network namespace, a host name and an empty home directory. Fails if a
@@ -114,12 +114,27 @@ def check_locked_out(node: Node, is_server: bool) -> None:
     passed(f"{node.name} gives a client without credentials only the health checks")
 
 
+def check_own_mesh_beside_login(laptop: Machine) -> None:
+    """A write that may be meant for an experiment must not reach the mesh of the login."""
+    put = ("script", "--quiet", "--return", "-c", "skein put experiment 1", "/dev/null")
+    experiment = Node(laptop).start("init").wait_until_ready()
+    eventually("the laptop runs a mesh of its own", lambda: laptop.json("status", "--data-dir=skein-data"))
+    refused = laptop.attempt(*put)
+    check(refused.returncode == 2 and "--context default" in refused.stdout, f"put printed {refused.stdout}")
+    check_equal("the exit code of a script's get", laptop.attempt("skein", "get", "experiment").returncode, 4)
+    experiment.stop()
+    laptop.run(*put)
+    check_equal("the key", laptop.skein("get", "experiment"), "1\n")
+    passed("on a terminal, a command uses the login only while no other mesh runs in its directory")
+
+
 def run(bridge: Bridge) -> None:
     Upstream(BODY, GATEWAY, 8000)
     nodes, laptop = [Node(Machine(bridge, number)) for number in (1, 2, 3, 9)], Machine(bridge, 100, "laptop")
     mesh = Mesh(nodes[:3], nodes[3:]).init()
     laptop.skein("login", mesh.server().token("admin"))
     eventually("the laptop sees four nodes", lambda: states(laptop) == ["SYNCED"] * 4)
+    check_own_mesh_beside_login(laptop)
 
     laptop.write("shop.yaml", CONFIG)
     laptop.skein("apply", "-f", "shop.yaml")

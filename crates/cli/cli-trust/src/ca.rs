@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use cli_base::client::identity::Identity;
 use cli_base::client::options::Options;
+use cli_base::client::quorum;
 use cli_base::client::runner::{Remote, run_local};
 use cli_base::client::session::{MeshCommand, Session, block_on};
 use cli_base::error::CommandError;
@@ -50,6 +51,7 @@ pub struct Status {}
 impl MeshCommand for Status {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let status = rotation::status(session).await?;
+        quorum::note_loss(session.store(), output).await;
         let roots = status.roots.into_iter().map(|root| Root {
             fingerprint: root.fingerprint,
             active: root.active,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use cli_base::client::quorum;
 use cli_base::client::runner::Remote;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, ErrorKind};
@@ -41,6 +42,7 @@ pub struct List {}
 impl MeshCommand for List {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let identities = list(session).await?.into_iter().map(Entry::from).collect();
+        quorum::note_loss(session.store(), output).await;
         output.show(&ListReport { identities })
     }
 }

@@ -24,9 +24,21 @@ const GUESSES: &[(&str, &str)] = &[
         "use 'skein put --ttl' for a key that expires, or 'skein lock' for a lock",
     ),
     (
-        "cluster",
+        "cluster,nodes",
         "use 'skein status' for the nodes, or 'skein config list Cluster' for backends",
     ),
+    (
+        "routes",
+        "use 'skein config list VirtualHost' for routes, or 'skein explain URL' to test one",
+    ),
+    ("health", "use 'skein status' or 'skein doctor'"),
+    (
+        "logs",
+        "use 'skein events' or 'skein errors'; a node logs to standard error",
+    ),
+    ("backup", "did you mean 'skein snapshot save'?"),
+    ("dashboard", "did you mean 'skein ui'?"),
+    ("whoami", "did you mean 'skein context list'?"),
     ("kv ls", "did you mean 'skein kv list'?"),
     ("kv rm", "did you mean 'skein kv delete'?"),
     ("kv set", "did you mean 'skein kv put'?"),

@@ -1,10 +1,12 @@
 //! The identity that a command uses in a mesh with the built-in CA: a login, or a node's own.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, IsTerminal};
+use std::net::{TcpStream, ToSocketAddrs};
 use std::ops::Deref;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use mesh_identity::CredentialsDir;
 use store_client::identity::{
@@ -18,6 +20,9 @@ use crate::error::CommandError;
 pub const DEFAULT_DATA_DIR: &str = "./skein-data";
 /// The data directory of the packaged service.
 const PACKAGE_DATA_DIR: &str = "/var/lib/skein";
+
+/// The limit for a connection to this machine.
+const LOCAL_CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The credentials that a command's options select.
 pub struct Identity(pub(super) Arc<identity::Identity>);
@@ -43,7 +48,19 @@ impl Identity {
             return Self::of_node(&PathBuf::from(data_dir), options);
         }
         if let Some(name) = Contexts::locate().ok().and_then(|it| it.current()) {
-            return Self::of_context(&name, options).map(Some);
+            let login = Self::of_context(&name, options)?;
+            // Scripts rely on the order, but a person may have just started a node here.
+            if options.endpoints.is_empty()
+                && std::io::stderr().is_terminal()
+                && runs_another_mesh(&login)
+            {
+                return Err(CommandError::usage(format!(
+                    "you are logged in to one mesh, and a node of another runs in {DEFAULT_DATA_DIR}; \
+                     choose with --data-dir {DEFAULT_DATA_DIR} or --context {name}, or export \
+                     SKEIN_DATA_DIR or SKEIN_CONTEXT"
+                )));
+            }
+            return Ok(Some(login));
         }
         // Another user's directory could direct the command to that user's mesh.
         let dir = CredentialsDir::of_node(Path::new(DEFAULT_DATA_DIR));
@@ -99,6 +116,24 @@ impl Identity {
     }
 }
 
+/// Whether the default data directory belongs to a running server of another mesh than `login`'s.
+fn runs_another_mesh(login: &Identity) -> bool {
+    let Ok(Some(node)) = CredentialsDir::of_node(Path::new(DEFAULT_DATA_DIR)).load() else {
+        return false;
+    };
+    let advertised = node
+        .trust
+        .server(node.profile.id)
+        .and_then(|it| it.addresses.client.as_ref());
+    let address = node.profile.local_client_addr.as_ref().or(advertised);
+    let mut resolved = address
+        .into_iter()
+        .flat_map(|it| it.to_string().to_socket_addrs())
+        .flatten();
+    node.trust.trust_domain != login.credentials().trust.trust_domain
+        && resolved.any(|it| TcpStream::connect_timeout(&it, LOCAL_CONNECT_TIMEOUT).is_ok())
+}
+
 /// The endpoint that `skein run` provides, unless the command has a mesh or credentials of its own.
 /// A data directory that merely exists does not count.
 pub(super) fn service_endpoint(options: &Options) -> Option<String> {
@@ -151,7 +186,8 @@ impl From<IdentityError> for CommandError {
             }
             IdentityError::BadVariable(_) => Self::usage(message),
             IdentityError::Foreign(_) => Self::failed(format!(
-                "{message}; check --endpoints, or select other credentials with --context or \
+                "{message}; if the mesh was set up again, run `skein logout` and log in with a new \
+                 token; otherwise check --endpoints, or select other credentials with --context or \
                  --cacert"
             )),
             IdentityError::NoHome | IdentityError::Revoked(_) | IdentityError::Failed(_) => {

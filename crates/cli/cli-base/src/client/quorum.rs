@@ -37,14 +37,18 @@ enum Diagnosis {
     NoStatus,
 }
 
-/// If `error` is due to an unavailable store, adds the cause and the remedy. Its kind stays.
-pub async fn explain(store: &Client, error: &mut CommandError) {
-    if matches!(
+/// If `error` is due to an unavailable store, adds the cause and the remedy. Its kind stays. Returns
+/// whether the cause is that no endpoint responds.
+pub async fn explain(store: &Client, error: &mut CommandError) -> bool {
+    if !matches!(
         error.kind,
         ErrorKind::Unreachable | ErrorKind::OutcomeUnknown
     ) {
-        error.message = Box::pin(diagnose(store)).await.describe(error);
+        return false;
     }
+    let diagnosis = Box::pin(diagnose(store)).await;
+    error.message = diagnosis.describe(error);
+    matches!(diagnosis, Diagnosis::Unreachable)
 }
 
 /// Reports a lost quorum, for a command that succeeds without one.
@@ -122,8 +126,8 @@ impl Diagnosis {
             Self::NoQuorum(loss) if is_unknown => format!("{error}; {loss}; {}", loss.remedy()),
             Self::NoQuorum(loss) => format!("{loss} ({error}); {}; {LOCAL_READS}", loss.remedy()),
             Self::NoStatus => format!(
-                "{error}; no quorum: start the servers that are down, which `skein status` on a \
-                 server names"
+                "{error}; no quorum: `skein status` on a server shows why, and names the servers \
+                 that are down"
             ),
         }
     }

@@ -17,7 +17,7 @@ use crate::client::identity::{Identity, service_endpoint, skipped_directory};
 use crate::client::keys::explain_full_store;
 use crate::client::options::Options;
 use crate::client::quorum;
-use crate::error::{CommandError, ErrorKind, PERMISSION_REMEDY};
+use crate::error::{CommandError, PERMISSION_REMEDY};
 use crate::output::Output;
 
 /// The endpoint without `--endpoints`, a login or a data directory.
@@ -88,32 +88,27 @@ fn run_boxed(
         {
             output.note(&skipped);
         }
-        let mut result = command.start(&session, output).await;
+        let result = command.start(&session, output).await;
         session.report_failover(output);
-        if let Err(error) = &mut result {
-            explain_full_store(&session.client, error).await;
-            quorum::explain(&session.client, error).await;
-        }
+        let Err(mut error) = result else {
+            return Ok(());
+        };
+        explain_full_store(&session.client, &mut error).await;
+        let is_unreachable = quorum::explain(&session.client, &mut error).await;
         let is_default = options.endpoints.is_empty()
             && session.tls.is_none()
             && session.endpoints == [DEFAULT_ENDPOINT];
-        result.map_err(|mut error| {
-            let has_no_node =
-                error.kind == ErrorKind::Unreachable || error.message.contains("speaks TLS");
-            if is_default
-                && has_no_node
-                && let Some(skipped) = skipped_directory(options)
-            {
-                error.message = format!("{}; {skipped}", error.message);
-                error
-            } else if is_default {
-                with_first_steps(error)
-            } else if service_endpoint(options).is_some() {
-                with_service_remedy(error)
-            } else {
-                error
-            }
-        })
+        if is_default && is_unreachable {
+            let skipped = skipped_directory(options);
+            let advice = match &skipped {
+                Some(skipped) => skipped,
+                None => first_steps(DEFAULT_ENDPOINT).await,
+            };
+            error.message = format!("{}; {advice}", error.message);
+        } else if service_endpoint(options).is_some() {
+            error = with_service_remedy(error);
+        }
+        Err(error)
     }))
 }
 
@@ -128,17 +123,17 @@ fn with_service_remedy(mut error: CommandError) -> CommandError {
     error
 }
 
-/// Adds advice for a user who has selected no mesh, and has no node at the default endpoint.
-fn with_first_steps(mut error: CommandError) -> CommandError {
-    if error.kind == ErrorKind::Unreachable && error.message.contains("Connection refused") {
-        error.message += "; if `skein demo` is running, paste the first command that it shows; to \
-                          use an existing mesh, run `skein login TOKEN`; to start one, run `skein \
-                          init`";
-    } else if error.message.contains("speaks TLS") {
-        error.message += "; in a mesh made by `skein init`, run `skein login TOKEN`, or pass the \
-                          node's --data-dir (with sudo, the packaged node needs no flag)";
+/// Advice for a user who has selected no mesh, and gets no response from the default endpoint.
+async fn first_steps(endpoint: &str) -> &'static str {
+    let connect = tokio::net::TcpStream::connect(endpoint);
+    // A port that is open, but does not respond to plaintext, belongs to a secure mesh.
+    if let Ok(Err(_)) = tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
+        "if `skein demo` is running, paste the first command that it shows; to use an existing \
+         mesh, run `skein login TOKEN`; to start one, run `skein init`"
+    } else {
+        "in a mesh made by `skein init`, run `skein login TOKEN`, change to the directory in which \
+         the node was started, or pass its --data-dir (with sudo, the packaged node needs no flag)"
     }
-    error
 }
 
 /// Runs `work` in a new runtime. It is boxed, so that this is not monomorphized for every command.
@@ -417,12 +412,14 @@ fn mesh(channel: CallChannel) -> MeshClient<CallChannel> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn first_steps_are_suggested_only_if_nothing_listens() {
-        let advice = |reason| with_first_steps(CommandError::new(ErrorKind::Unreachable, reason));
-        let refused = advice(rustix::io::Errno::CONNREFUSED.to_string());
-        assert!(refused.message.contains("skein login"), "{refused}");
-        assert!(refused.message.contains("demo` is running"), "{refused}");
-        assert_eq!(advice("no leader".to_owned()).message, "no leader");
+    #[tokio::test]
+    async fn a_new_mesh_is_suggested_only_if_nothing_listens() {
+        // A socket that is bound, but does not listen, refuses connections.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let endpoint = socket.local_addr().unwrap().to_string();
+        assert!(first_steps(&endpoint).await.contains("demo` is running"));
+        let _listener = socket.listen(1).unwrap();
+        assert!(first_steps(&endpoint).await.contains("--data-dir"));
     }
 }

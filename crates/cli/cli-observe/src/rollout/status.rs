@@ -2,8 +2,8 @@
 
 use std::io::{self, Write};
 
-use cli_base::client::changes;
 use cli_base::client::session::{MeshCommand, Session};
+use cli_base::client::{changes, quorum};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
 use cli_base::output::{Output, StyledReport, TextWriter, age};
@@ -40,6 +40,7 @@ impl MeshCommand for Status {
             limit: if self.all { 0 } else { 1 },
         };
         let found = changes::rollouts(session, request).await?.rollouts;
+        quorum::note_loss(session.store(), output).await;
         let mut rollouts: Vec<_> = found.into_iter().map(Rollout::from).collect();
         if self.all {
             return output.show(&ListReport { rollouts });
