@@ -236,6 +236,6 @@ fn a_server_cannot_join_with_the_address_of_another_one() {
     let node = mesh
         .prepare_join(&token)
         .with(&["--advertise-peer-addr", &copied]);
-    assert_fails(&node, 2, &format!("another machine at {copied}"));
+    assert_fails(&node, 1, &format!("another machine at {copied}"));
     assert_eq!(listed(&mesh, &token)["used"], 0);
 }

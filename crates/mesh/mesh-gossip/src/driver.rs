@@ -351,8 +351,8 @@ impl Driver {
             .duplicate_id
             .filter(|_| self.channels.peers.borrow().duplicate_id.is_none())
         {
-            tracing::error!(%address, "another process is running with this node's id; stop one of them and empty its \
-                 data directory");
+            tracing::error!(%address, "another process is running with this node's id; stop one of them and move its \
+                 data directory aside");
         }
         self.counters.record_peers(&peers);
         self.channels.peers.send_replace(Arc::new(peers));

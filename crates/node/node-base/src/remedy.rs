@@ -1,5 +1,6 @@
 //! Commands that errors and warnings ask the operator to paste into a shell.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// `path` as one word of a shell command.
@@ -14,17 +15,28 @@ pub fn shell_word(path: &Path) -> String {
 }
 
 /// The command that makes way for a new data directory. It keeps the old one, which may be the only
-/// copy of a mesh. Blocks.
+/// copy of a mesh. A mount point cannot be moved, so its content goes into a hidden folder. Blocks.
 pub fn move_aside_command(data_dir: &Path) -> String {
     let from = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     // Without a final slash.
     let from = PathBuf::from_iter(from.components());
-    let mut to = from.clone();
+    let device = |path: &Path| path.metadata().map(|it| it.dev()).ok();
+    let is_mount_point = device(&from) != from.parent().and_then(device) && from.exists();
+    let mut to = if is_mount_point {
+        from.join(".old")
+    } else {
+        from.clone()
+    };
     // `mv` would put the directory inside an existing one.
     while to == from || to.symlink_metadata().is_ok() {
         to.as_mut_os_string().push(".old");
     }
-    format!("mv {} {}", shell_word(&from), shell_word(&to))
+    let (from, to) = (shell_word(&from), shell_word(&to));
+    if is_mount_point {
+        format!("mkdir {to} && mv {from}/* {to}")
+    } else {
+        format!("mv {from} {to}")
+    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use cli_base::error::CommandError;
 use cli_base::output::{Format, Output, Report};
 use mesh_identity::{Credentials, Role};
+use model::MeshId;
 use node_base::options::NodeOptions;
 use serde::Serialize;
 use store_api::etcdserverpb::MemberListRequest;
@@ -94,7 +95,10 @@ impl Arrival {
         let is_member = voters.iter().any(|it| is_own(&it.name));
         voters.retain(|it| !it.is_learner);
         let ids = Vec::from_iter(voters.iter().map(|it| it.id));
-        self.failure_tolerance = control_api::failure_tolerance(&session.status().await?, &ids);
+        let status = session.status().await?;
+        // The credentials of a recovered or restored mesh still have the old id at its first start.
+        self.mesh_id = MeshId(status.mesh_id).to_string();
+        self.failure_tolerance = control_api::failure_tolerance(&status, &ids);
         self.servers = voters.into_iter().map(|it| it.name).collect();
         self.servers.sort();
         Ok(self.servers.iter().any(|it| is_own(it)) || (is_member && ids.len() >= VOTERS_MAX))

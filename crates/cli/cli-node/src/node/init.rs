@@ -11,12 +11,13 @@ use std::time::Duration;
 use cli_base::client::options::{OutputFlag, duration, variable};
 use cli_base::error::CommandError;
 use cli_base::output::{Format, Output};
+use cli_base::prompt::is_interactive;
 use control_api::identity::CreateTokenRequest;
 use control_api::identity::identity_client::IdentityClient;
 use mesh_identity::{
     CERTIFICATE_TTL_MAX, CERTIFICATE_TTL_MIN, Role, TOKEN_TTL_DEFAULT, TrustDomain,
 };
-use model::Host;
+use model::{Host, MeshId};
 use node_base::options::NodeOptions;
 use node_trust::identity::founding::{FIRST_TOKEN_USES, FoundingOptions};
 use proxy_config::Time;
@@ -109,11 +110,12 @@ impl Init {
     }
 }
 
-/// Runs a node that is set up. A token goes only to a terminal, since a log would get one at every start.
+/// Runs a node that is set up. A token goes only to a user at a terminal, since a log would get one at
+/// every start.
 fn restart(node: Node, output: &Output<'_>) -> Result<Settings, CommandError> {
     let credentials = node.credentials_dir().load()?;
     let mut settings = node.resolve()?;
-    let Some(credentials) = credentials.filter(|_| output.is_terminal()) else {
+    let Some(credentials) = credentials.filter(|_| output.is_terminal() && is_interactive()) else {
         return Ok(settings);
     };
     let (options, format) = (settings.options.clone(), output.format());
@@ -188,18 +190,19 @@ async fn invite(
     options: NodeOptions,
     format: Format,
 ) -> Result<(), CommandError> {
-    if !is_output_journal() {
-        match Box::pin(server_token(&options)).await {
-            Ok(created) => report.token = Some(created),
-            Err(error) => tracing::warn!(%error, "failed to create a token for more servers"),
-        }
+    if !is_output_journal()
+        && let Err(error) = Box::pin(add_token(&mut report, &options)).await
+    {
+        tracing::warn!(%error, "failed to create a token for more servers");
     }
     let _ = Output::standard(format).stream(&report);
     Ok(())
 }
 
-async fn server_token(options: &NodeOptions) -> Result<String, CommandError> {
+async fn add_token(report: &mut InitReport, options: &NodeOptions) -> Result<(), CommandError> {
     let session = Box::pin(own_session::open(options)).await?;
+    // The credentials of a restored mesh lack its id at its first start.
+    report.mesh_id = MeshId(session.status().await?.mesh_id).to_string();
     let call = |channel| async move {
         let request = CreateTokenRequest {
             role: Role::Server.to_api(),
@@ -209,7 +212,8 @@ async fn server_token(options: &NodeOptions) -> Result<String, CommandError> {
         };
         IdentityClient::new(channel).create_token(request).await
     };
-    Ok(session.store().write(call).await?.into_inner().token)
+    report.token = Some(session.store().write(call).await?.into_inner().token);
+    Ok(())
 }
 
 /// Whether standard output is systemd's journal, which more users can read than should see a token.

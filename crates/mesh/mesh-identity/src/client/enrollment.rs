@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::error::{Error, check_clock};
+use super::error::{Error, FailureKind, check_clock};
 use super::servers::{Servers, Timeouts, invalid, require_server};
 use crate::certificate::Certificate;
 use crate::clock::unix_now;
@@ -157,9 +157,10 @@ impl Enrollment {
                 return Err(error.clone());
             }
             // The last round may only have run out of time, and the first may predate the detection
-            // of a lost quorum.
+            // of the servers that are down.
             let rank = |error: &Error| error.main_failure().map(|it| it.kind);
-            best_error.take_if(|best| rank(best) < rank(&error));
+            let is_newer_view = rank(&error) == Some(FailureKind::NoQuorum);
+            best_error.take_if(|best| is_newer_view || rank(best) < rank(&error));
             let error = best_error.get_or_insert(error);
             if Instant::now() + RETRY_PAUSE >= deadline {
                 return Err(error.clone());

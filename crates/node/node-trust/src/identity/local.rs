@@ -221,7 +221,8 @@ impl LocalIdentity {
         let is_alone = matches!(&self.trust().servers[..], [only] if only.id == self.profile().id);
         (is_alone && time.elapsed() < OTHER_MESH_TIME).then(|| {
             format!(
-                "another mesh is contacting this address from {}; if this machine lost its disk, \
+                "another mesh is contacting this address from {}; if this machine had another data \
+                 directory, start the node with that; if it lost its disk, \
                  move the data directory aside and run `skein join` or restore a backup; otherwise run \
                  `skein member remove` in that mesh, or stop it",
                 from.ip()

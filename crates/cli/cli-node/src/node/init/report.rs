@@ -61,7 +61,7 @@ impl Report for InitReport {
             writeln!(out, "{doubt}.")?;
             writeln!(
                 out,
-                "If the other machines cannot reach {address}, restart this command with --advertise."
+                "If the other machines cannot reach {address}, restart with --advertise ADDRESS, which is remembered."
             )?;
         }
         let flag = format!(" --data-dir {}", shell_word(Path::new(&self.data_dir)));

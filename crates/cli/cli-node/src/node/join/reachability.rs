@@ -78,10 +78,15 @@ pub(super) async fn check_dial_back(
     }
     let has_connection =
         |it: &TcpListener| it.set_nonblocking(true).and_then(|()| it.accept()).is_ok();
+    // A name or another port may lead to a proxy that waits for the first bytes, which the test lacks.
+    let has_port = |it: &TcpListener| it.local_addr().is_ok_and(|it| it.port() == own.port());
+    if own.socket_addr().is_none() || !listeners.iter().any(has_port) {
+        return Ok(());
+    }
     let deadline = Instant::now() + FORWARD_TIMEOUT;
     while !listeners.iter().any(has_connection) {
         if Instant::now() >= deadline {
-            return Err(CommandError::usage(format!(
+            return Err(CommandError::failed(format!(
                 "the mesh reaches another machine at {own}; {}",
                 correct_advertise(own)
             )));

@@ -150,7 +150,7 @@ impl fmt::Display for Waiting {
                 f.write_str("waiting for the promise of node")?;
                 ids.iter().try_for_each(|id| write!(f, " {id}"))?;
                 f.write_str(
-                    "; if one of them is permanently lost, empty the data directories of all \
+                    "; if one of them is permanently lost, move aside the data directories of all \
                      bootstrapping nodes, none of which holds data yet",
                 )
             }

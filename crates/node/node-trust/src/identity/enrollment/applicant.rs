@@ -139,8 +139,9 @@ pub(super) fn check_name(
     };
     if !holder.is_none_or(may_replace) {
         return Err(name_refusal(format!(
-            "a node named `{name}` already exists; choose another --name, or first run \
-             `skein member remove {name}` to replace it"
+            "a node named `{name}` already exists; if that is this machine, start it with the data \
+             directory that it had; otherwise choose another --name, or if that node is gone for \
+             good, first run `skein member remove {name}`"
         )));
     }
     if token.role == Role::Agent && granted.is_none() && is_selected() {

@@ -5,7 +5,6 @@ use mesh_identity::client::NO_QUORUM_REFUSAL;
 use mesh_identity::unix_now;
 use mesh_report::quorum::{QuorumLoss, Voter};
 use store_mvcc::Image;
-use store_raft::{Member, Role};
 use store_server::MemberState;
 use tonic::{Code, Status};
 
@@ -27,22 +26,18 @@ pub(super) async fn image(
     }
     let token = tokens::authenticate(&authority.records.local_image(), proof);
     let is_usable = token.is_ok_and(|it| tokens::check_usable(&it.value, unix_now()).is_ok());
-    let is_down = |voter: &Member| match status.role {
-        _ if voter.id == status.id => false,
-        Role::Leader => !status.responsive.contains(&voter.id),
-        _ => authority.server.liveness().state(voter.id) != MemberState::Alive,
-    };
+    let liveness = authority.server.liveness();
     let loss = QuorumLoss::new(status.voters.iter().map(|voter| Voter {
         name: &voter.name,
-        is_down: is_down(voter),
+        is_down: voter.id != status.id && liveness.state(voter.id) != MemberState::Alive,
     }));
-    let message = if is_usable && loss.lacks_majority() {
-        format!(
-            "{loss}; {}; a server needs the data directory that it joined with",
-            loss.remedy()
-        )
+    let remedy = loss.remedy();
+    let message = if !is_usable {
+        "no quorum; `skein status` on a server shows why".to_owned()
+    } else if loss.lacks_majority() {
+        format!("{loss}; {remedy}; a server needs the data directory that it joined with")
     } else {
-        "no quorum; run `skein status` on a server to see why".to_owned()
+        format!("{loss}; {remedy}")
     };
     Err(errors::refusal(
         Code::Unavailable,
