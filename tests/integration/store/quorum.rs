@@ -140,7 +140,9 @@ fn a_write_to_silent_servers_has_an_unknown_outcome_and_names_them() {
     assert_says(&unknown.stderr, r#""reason":"outcome_unknown""#);
     assert_says(&unknown.stderr, "the outcome is unknown");
     assert_says(&unknown.stderr, &cause);
-    assert_unavailable(|it| leader.skein(it), &["get k", "put k w"], &cause);
+    // Later writes must not queue behind that one.
+    let lines = ["get k", "put k w", "put k x"];
+    assert_unavailable(|it| leader.skein(it), &lines, &cause);
 }
 
 #[test]

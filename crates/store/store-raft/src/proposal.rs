@@ -127,6 +127,8 @@ struct Queued {
 pub(crate) struct Proposer {
     queue: mpsc::Sender<Queued>,
     permits: Arc<Semaphore>,
+    /// The task's permits for entries.
+    in_flight: Arc<Semaphore>,
     status: watch::Receiver<RaftStatus>,
     integrity: watch::Receiver<Integrity>,
     counters: Arc<AtomicCounters>,
@@ -159,6 +161,7 @@ impl Proposer {
             Self {
                 queue,
                 permits,
+                in_flight: task.in_flight.clone(),
                 status,
                 integrity,
                 counters,
@@ -227,6 +230,10 @@ impl Proposer {
             // Results from a corrupt state are worthless, and another member is about to take over.
             Role::Leader if self.integrity.borrow().corruption.is_some() => {
                 Err(ProposeError::NotLeader { leader: None })
+            }
+            // It would wait behind entries that cannot commit, instead of being rejected by Raft.
+            Role::Leader if !status.quorum && self.in_flight.available_permits() == 0 => {
+                Err(ProposeError::NoQuorum)
             }
             Role::Leader => Ok(()),
             Role::Stopped => Err(ProposeError::Stopped),

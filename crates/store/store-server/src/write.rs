@@ -342,17 +342,14 @@ impl Writer {
         context: Option<ChangeContext>,
     ) -> Result<WriteOutcome, WriteError> {
         let store = &self.inner.store;
-        let is_keep_alive = matches!(proposal.command, Command::KeepAlive(_));
         // The checks must see every acknowledged policy and alarm. A keep-alive waits for no disk.
-        if !store.has_applied_earlier_terms() && !is_keep_alive {
+        if !store.has_applied_earlier_terms() && !matches!(proposal.command, Command::KeepAlive(_))
+        {
             let caught_up = Box::pin(store.read_barrier()).await;
             caught_up.map_err(|error| match error {
                 ReadError::TimedOut(_) => WriteError::Final(Proposed::No.mark(errors::timeout())),
                 _ => WriteError::NotLeader(None),
             })?;
-        } else if !is_keep_alive && !store.status_watch().borrow().quorum {
-            // It would queue behind entries that cannot commit, until its client times out.
-            return Err(ProposeError::NoQuorum.into());
         }
         if proposal.id.is_some() && store.write_position().is_none() {
             return Err(WriteError::Final(Proposed::No.mark(write_id::expired())));

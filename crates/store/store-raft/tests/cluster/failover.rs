@@ -233,3 +233,29 @@ fn leadership_is_not_moved_to_a_member_that_has_just_died() {
         }
     });
 }
+
+#[test]
+fn a_proposal_without_a_quorum_does_not_queue_behind_uncommitted_entries() {
+    store_sim::run(1, async {
+        let mut mesh = Mesh::form(2, Options::default()).await;
+        mesh.put("a", "1").await;
+        let leader = mesh.leader().await;
+        mesh.kill(1 - leader);
+        let leader = mesh.node(leader);
+        // Each becomes an entry of its own, until no more may be in flight.
+        for _ in 0..3 {
+            let put = leader.put("b", "2");
+            let pending = tokio::time::timeout(Duration::from_millis(50), put).await;
+            assert!(pending.is_err(), "{pending:?}");
+        }
+        until("the status to report no quorum", async || {
+            (!leader.store.status().quorum).then_some(())
+        })
+        .await;
+        let refused = leader.put("c", "3").await;
+        assert!(
+            matches!(refused, Err(ProposeError::NoQuorum)),
+            "{refused:?}"
+        );
+    });
+}
