@@ -3,6 +3,7 @@
 mod addresses;
 mod daemon;
 mod failures;
+mod loading;
 mod serve;
 mod startup;
 mod status;

@@ -49,25 +49,24 @@ fn notifies_the_service_manager_of_ready_watchdog_status_and_stopping() {
     let path = mesh.dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
     socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-    let expect = |wanted: &str| {
+    let expect_all = |wanted: &[&str]| {
         let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-        let mut message = [0; 512];
-        loop {
-            let length = socket.recv(&mut message).expect(wanted);
-            if message[..length].starts_with(wanted.as_bytes()) {
-                return;
-            }
-            assert!(std::time::Instant::now() < deadline, "no {wanted}");
+        let (mut missing, mut message) = (wanted.to_vec(), [0; 512]);
+        while let Some(first) = missing.first() {
+            assert!(std::time::Instant::now() < deadline, "no {first}");
+            let length = socket.recv(&mut message).expect(first);
+            missing.retain(|it| !message[..length].starts_with(it.as_bytes()));
         }
     };
+    let expect = |wanted: &str| expect_all(&[wanted]);
     let node = &mut mesh.nodes[0];
     let path = path.display();
     node.start_after(&format!(
         "export NOTIFY_SOCKET={path} WATCHDOG_USEC=2000000"
     ));
-    expect("READY=1");
+    // Both follow the opening of the store.
+    expect_all(&["READY=1", "STATUS=quorum, leader n1"]);
     assert!(node.admin("/").is_some(), "the ports are open by then");
-    expect("STATUS=quorum, leader n1");
     expect("WATCHDOG=1");
     expect("WATCHDOG=1");
     node.signal(Signal::TERM);

@@ -116,6 +116,22 @@ def check_service_and_client_ports(mesh: Mesh) -> None:
         expect(first, "default/api has no working instance without m1", stopping=first)
 
 
+def check_client_ports_of_servers(mesh: Mesh) -> None:
+    leader, follower, other = roles(mesh)
+    agent = mesh.nodes[-1]
+    with dropping(leader, 'iifname != "lo" tcp dport 2379'), dropping(follower, 'iifname != "lo" tcp dport 2379'):
+        expect(other, "healthy voters without", "no node reaches its client port", stopping=other)
+        check_equal("the failure tolerance", other.json("status")["failure_tolerance"], 0)
+        expect(other, *(unreachable(it, "client", "TCP", 2379) for it in (leader, follower)))
+        check_equal("the leader", other.json("status")["leader"], leader.name)
+    expect_tolerance(mesh, 1)
+    with contextlib.ExitStack() as rules:
+        for server in mesh.servers:
+            rules.enter_context(dropping(server, f'iifname != "lo" ip saddr != {agent.ip} tcp dport 2379'))
+        expect(other, stopping=other)
+        check_equal("the tolerance with ports closed between servers", other.json("status")["failure_tolerance"], 1)
+
+
 def check_gossip_port(mesh: Mesh) -> None:
     first, _, voter, agent = mesh.nodes
     with contextlib.ExitStack() as rules:
@@ -158,6 +174,7 @@ def main() -> None:
         check_peer_port(mesh)
         check_path_between_followers(mesh)
         check_service_and_client_ports(mesh)
+        check_client_ports_of_servers(mesh)
         check_gossip_port(mesh)
         check_storage(box, mesh, disk)
 

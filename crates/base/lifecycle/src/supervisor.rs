@@ -5,9 +5,26 @@
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::pin::pin;
 use std::time::Duration;
 
 use sd_notify::NotifyState;
+
+/// How far each extension moves the start timeout. It covers a pause of a busy machine.
+const START_EXTENSION_USEC: u32 = 60_000_000;
+const START_EXTENSION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Keeps the start timeout from expiring until `loaded` completes, and then calls [`ready`].
+pub async fn ready_after(loaded: impl Future<Output = ()>) {
+    let mut loaded = pin!(loaded);
+    loop {
+        send(NotifyState::ExtendTimeoutUsec(START_EXTENSION_USEC));
+        let waited = tokio::time::timeout(START_EXTENSION_INTERVAL, &mut loaded);
+        if waited.await.is_ok() {
+            return ready();
+        }
+    }
+}
 
 /// Reports that start-up is complete.
 pub fn ready() {

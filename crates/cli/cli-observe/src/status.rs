@@ -38,7 +38,7 @@ Examples:
 
 States:
   SYNCED   runs the latest config, or the previous one while it waits for its stage of a roll-out
-  STALE    has been behind for more than 2 s, or does not receive the log
+  STALE    has been behind for more than 2 s, does not receive the log, or is still opening its store
   REFUSED  could not apply a resource and kept its previous version; the errors are listed
   UNKNOWN  takes part in Raft, but its gossip does not arrive
   DOWN     has failed or left")]

@@ -156,9 +156,12 @@ pub struct NodeState {
     pub listener_count: usize,
     /// Why the store or another component stopped; `None` if everything is running.
     pub store_fault: Option<String>,
-    /// Whether the store has stopped permanently: the node is out of Raft and applies no new
-    /// config.
+    /// Whether the store has stopped or is still opening: the node is out of Raft and applies no
+    /// new config.
     pub store_stopped: bool,
+    /// Why a server that has just started does not count as a voter yet. 0.5 does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub startup: Option<String>,
     /// The number of proxy workers.
     pub workers: usize,
     /// Worker utilization, in percent.
@@ -319,6 +322,7 @@ impl NodeState {
             .iter_mut()
             .filter_map(|listener| listener.fault.as_mut());
         let texts = refused.chain(warnings).chain(listeners);
+        let texts = texts.chain(state.startup.as_mut());
         for text in texts.chain(state.store_fault.as_mut()) {
             truncate_text(text);
         }

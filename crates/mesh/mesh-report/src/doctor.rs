@@ -22,7 +22,7 @@ mod xds;
 pub use self::can_stop::examine_stop;
 use self::check::Check;
 pub use self::facts::{Facts, NodeFacts, NodeRole, Probe, Refusal, SettingsFacts};
-pub use self::ports::plan_dials;
+pub use self::ports::{blocked_servers, mark_refusing_nodes_down, plan_dials};
 use crate::problem::Problem;
 use crate::view::Finding;
 
@@ -83,6 +83,8 @@ pub fn examine(facts: &Facts) -> Examination {
     }
 }
 
+#[cfg(test)]
+mod port_tests;
 #[cfg(test)]
 mod problem_tests;
 #[cfg(test)]

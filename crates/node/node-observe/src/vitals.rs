@@ -41,7 +41,8 @@ impl VitalsPart {
             Some(Hold::Quarantined(quarantine)) => (None, Some(quarantine.revision)),
             None => (None, None),
         };
-        let store = self.store.get().map(|store| StoreVitals {
+        let state = self.store.state();
+        let store = state.store().map(|store| StoreVitals {
             election_timeout_ms: self.election_timeout.as_millis() as u64,
             ..fsyncs_since(store.sync_times().buckets(), &self.old_fsyncs.borrow())
         });
@@ -52,6 +53,8 @@ impl VitalsPart {
             pinned,
             quarantined,
             store,
+            is_out_of_raft: store.is_some()
+                && (state.startup().is_some() || state.stop_reason().is_some()),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! One run of the control plane: starts the ports, the tasks and the store, and stops them in
 //! order.
 
+use std::convert::Infallible;
 use std::pin::Pin;
 
 use lifecycle::{ShutdownTrigger, supervisor};
@@ -38,9 +39,9 @@ pub(crate) async fn run(
     let membership = outputs.membership.subscribe();
     tasks::start(node, status, outputs);
     node.tasks.spawn("problem monitor", monitor);
-    supervisor::ready();
 
     let mut result = tokio::select! {
+        never = report_readiness(node) => match never {},
         signal = shutdown::signal_and_drain_delay(node, signal) => exit_on_signal(node, signal),
         error = wrong_gossip_key(node) => Err(RunError::WrongKey(error)),
         () = rejoin::prepare_return(&node.info, membership) => {
@@ -72,6 +73,15 @@ pub(crate) async fn run(
         store.shutdown().await;
     }
     result
+}
+
+/// Reports readiness to the service manager once the store is open, with or without a quorum. A
+/// store that fails to open counts too, because a start timeout would end the proxy.
+async fn report_readiness(node: &Node) -> Infallible {
+    let mut states = node.store.subscribe();
+    let loaded = states.wait_for(|state| !matches!(state, StoreState::Opening));
+    supervisor::ready_after(async { drop(loaded.await) }).await;
+    std::future::pending().await
 }
 
 fn exit_on_signal(node: &Node, signal: &str) -> Result<Exit, RunError> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use lifecycle::{Executor, Tasks};
-use mesh_gossip::{Cell, GOSSIP_INTERVAL, Gossip, GossipConfig, KeyRing, NodeMetadata, NodeState};
+use mesh_gossip::{Cell, GOSSIP_INTERVAL, Gossip, GossipConfig, KeyRing, NodeMetadata};
 use mesh_health::{HealthView, Reports};
 use model::NodeId;
 use node_agents::cells;
@@ -393,7 +393,7 @@ fn gossip_config(
         interval: GOSSIP_INTERVAL,
         metadata: NodeMetadata {
             identity: metadata::identity(info, sockets.gossip_advertise),
-            state: NodeState::default(),
+            state: metadata::initial_state(info),
         },
     }
 }

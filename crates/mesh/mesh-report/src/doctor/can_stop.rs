@@ -11,7 +11,7 @@ use crate::view::{Finding, InstanceHealth, InstanceRow, Outcome, ServiceInstance
 pub fn examine_stop(facts: &Facts, services: &[ServiceInstances], name: &str) -> Vec<Finding> {
     let stop = Stop {
         facts,
-        dials: ports::results(facts),
+        dials: ports::results(&facts.nodes),
         name,
     };
     [stop.quorum(), stop.services(services)]
@@ -34,6 +34,7 @@ impl Stop<'_> {
             let problem = node
                 .voter_problem
                 .clone()
+                .or_else(|| own_problem(node))
                 .or_else(|| self.obstacle(node, Port::Peer))?;
             Some(format!("; {}: {problem}", node.name))
         };
@@ -129,4 +130,11 @@ impl Stop<'_> {
             || dials().any(|(_, dial)| dial.error.is_none());
         (!is_reached).then(|| format!("no node has reached its {port} port"))
     }
+}
+
+/// What a voter has just reported about itself. Gossip may not have delivered it yet.
+fn own_problem(node: &NodeFacts) -> Option<String> {
+    let vitals = node.probe?.vitals;
+    let is_absent = vitals.store.is_none() || vitals.is_out_of_raft;
+    is_absent.then(|| "its current process takes no part in Raft".to_owned())
 }

@@ -94,6 +94,8 @@ pub struct NodeFacts {
     pub only_dials_out: bool,
     /// Whether it runs service instances.
     pub has_instances: bool,
+    /// Whether it advertises a client address that only its own machine can use.
+    pub has_loopback_client_port: bool,
     /// Whether gossip has lost it, and it does not respond otherwise either.
     pub is_down: bool,
     /// Whether gossip has lost it although it runs.

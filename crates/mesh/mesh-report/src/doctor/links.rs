@@ -24,7 +24,7 @@ struct Link<'a> {
 }
 
 pub(super) fn check(facts: &Facts) -> Check {
-    let (mut check, dials) = (Check::new("links"), ports::results(facts));
+    let (mut check, dials) = (Check::new("links"), ports::results(&facts.nodes));
     let links = facts
         .servers()
         .filter_map(|(to, probe, _)| slowest_to(facts, &dials, to, probe));

@@ -1,6 +1,8 @@
 //! Which nodes dial which ports, and the check of the results.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::Version;
 
 use super::check::{Check, failure_if};
 use super::facts::{Facts, NodeFacts, NodeRole};
@@ -12,6 +14,8 @@ use crate::view::Outcome;
 const DIALERS_MAX: usize = 8;
 /// The most service ports that a server dials in an agent's place. A node dials 64 ports at most.
 const STAND_IN_MAX: usize = 40;
+/// The first version that must respond on its client port to count as a voter.
+const CLIENT_PORT_SINCE: Version = Version { major: 0, minor: 6 };
 
 /// The ports that each node should dial. Where more than eight nodes need a port, `rotation`
 /// selects among them.
@@ -25,8 +29,10 @@ pub fn plan_dials(nodes: &[NodeFacts], rotation: usize) -> BTreeMap<String, Vec<
             let turns = next..next + dialers.len().min(DIALERS_MAX);
             next = turns.end;
             let mut chosen = Vec::from_iter(turns.map(|turn| dialers[turn % dialers.len()]));
-            // In a large mesh, an agent knows only the hosts of the Services that it uses.
-            if port == Port::Service && chosen.iter().all(|it| it.role == NodeRole::Agent) {
+            // In a large mesh, an agent knows only the hosts of the Services that it uses. And a
+            // few agents that are cut off must not decide that a client port is blocked.
+            let needs_server = matches!(port, Port::Service | Port::Client);
+            if needs_server && chosen.iter().all(|it| it.role == NodeRole::Agent) {
                 let load = |it: &&NodeFacts| plan.get(&it.name).map_or(0, Vec::len);
                 let servers = dialers
                     .iter()
@@ -53,22 +59,94 @@ fn needs(from: &NodeFacts, to: &NodeFacts, port: Port) -> bool {
     let roles = [from.role, to.role];
     match port {
         Port::Peer => !roles.contains(&NodeRole::Agent) && roles.contains(&NodeRole::Voter),
-        // A node registers its instances through any server.
-        Port::Client => {
-            to.role != NodeRole::Agent && (from.role == NodeRole::Agent || from.has_instances)
-        }
+        Port::Client if to.role == NodeRole::Agent => false,
+        Port::Client if from.role == NodeRole::Agent => true,
+        Port::Client => !to.has_loopback_client_port && (from.has_instances || is_judged(to)),
         Port::Service => to.has_instances,
         Port::Gossip => true,
     }
 }
 
+/// Whether the client port of this node decides whether it works as a server.
+fn is_judged(node: &NodeFacts) -> bool {
+    let is_recent = |version: Version| version >= CLIENT_PORT_SINCE;
+    !node.has_loopback_client_port && node.version.parse().is_ok_and(is_recent)
+}
+
+/// Whether `from` calls client ports itself. A node registers its instances through any server.
+fn uses_client_ports(from: &NodeFacts) -> bool {
+    from.role == NodeRole::Agent || from.has_instances
+}
+
+/// The names of the running servers whose client ports no node reaches.
+///
+/// A mesh may keep those ports closed between its servers, or between its zones. So a failed dial
+/// counts only if the same kind of path to another server is open.
+pub fn blocked_servers(nodes: &[NodeFacts]) -> BTreeSet<String> {
+    let (mut open_paths, mut unreached) = (BTreeSet::new(), Vec::new());
+    let results = results(nodes);
+    for to in nodes.iter().filter(|it| it.role != NodeRole::Agent) {
+        let (port, node) = (Port::Client, to.name.clone());
+        let Some(dials) = results.get(&DialTarget { port, node }) else {
+            continue;
+        };
+        let reached = dials.iter().filter(|(_, dial)| dial.error.is_none());
+        let reached = Vec::from_iter(reached.map(|(from, _)| Path::new(from, to)));
+        if reached.is_empty() && to.checkup.is_some() && is_judged(to) {
+            unreached.extend(dials.iter().map(|(from, _)| (to, Path::new(from, to))));
+        }
+        open_paths.extend(reached);
+    }
+    unreached.retain(|(_, path)| open_paths.contains(path));
+    unreached.iter().map(|(to, _)| to.name.clone()).collect()
+}
+
+/// The kinds of path that a firewall is expected to treat alike.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Path {
+    is_from_agent: bool,
+    crosses_zones: bool,
+}
+
+impl Path {
+    fn new(from: &NodeFacts, to: &NodeFacts) -> Self {
+        Self {
+            is_from_agent: from.role == NodeRole::Agent,
+            crosses_zones: from.zone != to.zone,
+        }
+    }
+}
+
+/// Marks the nodes that do not respond and refuse connections as down, before gossip does.
+pub fn mark_refusing_nodes_down(nodes: &mut [NodeFacts]) {
+    let refusing = refusing(nodes);
+    for node in nodes {
+        node.is_down |= node.probe.is_none() && refusing.contains(&node.name);
+    }
+}
+
+/// The nodes that were not running when they were dialed. A firewall that refuses connections
+/// leaves a node a way to respond, or another port open.
+fn refusing(nodes: &[NodeFacts]) -> BTreeSet<String> {
+    let checkups = nodes.iter().flat_map(|it| &it.checkup);
+    let dials = || checkups.clone().flat_map(|it| &it.dials);
+    let refused = dials().filter(|it| it.is_refused);
+    let mut names = BTreeSet::from_iter(refused.map(|it| it.target.node.clone()));
+    let responded = nodes.iter().filter(|it| it.checkup.is_some());
+    let reached = dials().filter(|it| it.error.is_none());
+    for name in (responded.map(|it| &it.name)).chain(reached.map(|it| &it.target.node)) {
+        names.remove(name);
+    }
+    names
+}
+
 /// The results for each port, with the nodes that dialed it.
 pub(super) type Results<'a> = BTreeMap<&'a DialTarget, Vec<(&'a NodeFacts, &'a Dial)>>;
 
-pub(super) fn results(facts: &Facts) -> Results<'_> {
+pub(super) fn results(nodes: &[NodeFacts]) -> Results<'_> {
     let mut results = Results::new();
-    for (node, checkup) in facts.checkups() {
-        for dial in &checkup.dials {
+    for node in nodes.iter().filter(|it| !it.is_down) {
+        for dial in node.checkup.iter().flat_map(|it| &it.dials) {
             results.entry(&dial.target).or_default().push((node, dial));
         }
     }
@@ -76,57 +154,30 @@ pub(super) fn results(facts: &Facts) -> Results<'_> {
 }
 
 pub(super) fn check(facts: &Facts) -> Check {
-    let (mut check, mut passed) = (Check::new("ports"), 0);
-    let results = results(facts);
+    let (mut check, mut passed, mut unneeded) = (Check::new("ports"), 0, 0);
+    let results = results(&facts.nodes);
+    let (blocked, refusing) = (blocked_servers(&facts.nodes), refusing(&facts.nodes));
     let is_undialed = |it: &&NodeFacts| {
         let (port, node) = (Port::Service, it.name.clone());
         it.has_instances && !results.contains_key(&DialTarget { port, node })
     };
-    let undialed = match facts.live_nodes().filter(is_undialed).count() {
-        0 => String::new(),
-        count => format!("; service ports that no node dialed: {count}"),
-    };
+    let undialed = facts.live_nodes().filter(is_undialed).count();
     for (target, dials) in results {
-        let Some(to) = facts.live_nodes().find(|node| node.name == target.node) else {
+        let to = facts.live_nodes().find(|node| node.name == target.node);
+        let Some(to) = to.filter(|it| !refusing.contains(&it.name)) else {
             continue;
         };
-        let (failed, reached): (Vec<_>, Vec<_>) = dials
+        let (mut failed, reached): (Vec<_>, Vec<_>) = dials
             .into_iter()
             .partition(|(_, dial)| dial.error.is_some());
         passed += reached.len();
-        let is_expected = |from: &NodeFacts| to.only_dials_out && from.zone != to.zone;
-        let failed = Vec::from_iter(failed.into_iter().filter(|it| !is_expected(it.0)));
-        let Some((
-            _,
-            Dial {
-                address,
-                error: Some(error),
-                ..
-            },
-        )) = failed.first()
-        else {
-            continue;
-        };
-        let (port, name, from) = (target.port, &to.name, names(&failed));
-        let protocol = if port == Port::Gossip { "UDP" } else { "TCP" };
-        let mut message = format!(
-            "its {port} port ({protocol} {address}) cannot be reached from {from}: {error}"
-        );
-        if !reached.is_empty() {
-            message += &format!("; it can from {}", names(&reached));
+        failed.retain(|(from, _)| !to.only_dials_out || from.zone == to.zone);
+        if target.port == Port::Client && !blocked.contains(&to.name) {
+            let all = failed.len();
+            failed.retain(|(from, _)| uses_client_ports(from));
+            unneeded += all - failed.len();
         }
-        let remedy = format!(
-            "allow {protocol} from {from} to {address}, and check that {name} has this address"
-        );
-        // Gossip is relayed, so it survives some blocked paths.
-        let is_lost = to.is_unseen || failed.iter().any(|(from, _)| from.is_unseen);
-        check.add(
-            Code::PortBlocked,
-            failure_if(port != Port::Gossip || is_lost),
-            Some(to),
-            message,
-            &remedy,
-        );
+        add_blocked(&mut check, to, &failed, &reached);
     }
     for node in facts
         .live_nodes()
@@ -136,13 +187,42 @@ pub(super) fn check(facts: &Facts) -> Check {
         let remedy = "if they should, open its gossip and service ports, and check --advertise";
         check.advise(Outcome::Warning, Some(node), message, remedy);
     }
+    let note = |what, count| (count > 0).then(|| format!("; {what}: {count}"));
+    let mut summary = format!("{passed} paths between nodes are open{}", facts.coverage());
+    summary.extend(note("closed paths between servers' client ports", unneeded));
+    summary.extend(note("service ports that no node dialed", undialed));
     check.finish(match passed {
         0 => "there is no other node to dial".to_owned(),
-        _ => format!(
-            "{passed} paths between nodes are open{}{undialed}",
-            facts.coverage()
-        ),
+        _ => summary,
     })
+}
+
+/// Reports one port of `to`, unless `failed` is empty.
+fn add_blocked(
+    check: &mut Check,
+    to: &NodeFacts,
+    failed: &[(&NodeFacts, &Dial)],
+    reached: &[(&NodeFacts, &Dial)],
+) {
+    let Some((_, dial)) = failed.first() else {
+        return;
+    };
+    let (port, address) = (dial.target.port, &dial.address);
+    let (name, from) = (&to.name, names(failed));
+    let error = dial.error.as_deref().unwrap_or_default();
+    let protocol = if port == Port::Gossip { "UDP" } else { "TCP" };
+    let mut message =
+        format!("its {port} port ({protocol} {address}) cannot be reached from {from}: {error}");
+    if !reached.is_empty() {
+        message += &format!("; it can from {}", names(reached));
+    }
+    let remedy = format!(
+        "allow {protocol} from {from} to {address}, and check that {name} has this address"
+    );
+    // Gossip is relayed, so it survives some blocked paths.
+    let is_lost = to.is_unseen || failed.iter().any(|(from, _)| from.is_unseen);
+    let outcome = failure_if(port != Port::Gossip || is_lost);
+    check.add(Code::PortBlocked, outcome, Some(to), message, &remedy);
 }
 
 fn names(dials: &[(&NodeFacts, &Dial)]) -> String {

@@ -8,7 +8,7 @@ use crate::sites::{SiteNode, losses, summary};
 use crate::view::Outcome;
 
 pub(super) fn check(facts: &Facts) -> Check {
-    let dials = ports::results(facts);
+    let dials = ports::results(&facts.nodes);
     let nodes = facts.nodes.iter().map(|node| {
         let target = DialTarget {
             port: Port::Service,

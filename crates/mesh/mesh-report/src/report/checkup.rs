@@ -47,6 +47,9 @@ pub struct Dial {
     pub address: String,
     /// Why it was not reached.
     pub error: Option<String>,
+    /// Whether the error is a refused connection. Version 0.5 does not report it.
+    #[serde(default)]
+    pub is_refused: bool,
     /// How long it took to reach. Version 0.3 does not report it.
     #[serde(default)]
     pub round_trip_ms: Option<u32>,

@@ -19,6 +19,9 @@ pub struct Vitals {
     pub quarantined: Option<ConfigRevision>,
     /// `None` on an agent, and while the store is not open.
     pub store: Option<StoreVitals>,
+    /// Set while its store is open, but has stopped or has not caught up with a leader since the
+    /// process started. 0.5 does not report it.
+    pub is_out_of_raft: bool,
 }
 
 /// The timing of a store member.

@@ -84,3 +84,8 @@ pub fn client_address(address: &HostPort, is_tls: bool) -> String {
         address.to_string()
     }
 }
+
+/// The inverse of [`client_address`].
+pub fn parse_client_address(text: &str) -> Option<HostPort> {
+    text.trim_start_matches("https://").parse().ok()
+}

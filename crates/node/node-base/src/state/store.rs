@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use model::ConfigRevision;
 use store_api::verdict::Proposed;
 use store_raft::{Role, Store};
@@ -44,6 +45,22 @@ impl StoreState {
                 Some(format!("the store stopped: {reason}"))
             }
             Self::Failed(error) => Some(format!("the store cannot be opened: {error}")),
+        }
+    }
+
+    /// Why this process does not count as a voter yet, whatever the previous one has acknowledged.
+    /// `None` once it leads or has caught up with a leader, and if its store has stopped.
+    pub fn startup(&self) -> Option<&'static str> {
+        match self {
+            Self::Opening => Some("its store is still opening"),
+            Self::Open(store) => {
+                // A task that has used up its budget would see every future as pending.
+                let caught_up = tokio::task::unconstrained(store.caught_up()).now_or_never();
+                let is_starting = caught_up.is_none()
+                    && !matches!(store.status().role, Role::Leader | Role::Stopped);
+                is_starting.then_some("it has not caught up with the leader since its start")
+            }
+            Self::Failed(_) => None,
         }
     }
 

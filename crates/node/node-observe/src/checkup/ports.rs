@@ -10,6 +10,7 @@ use mesh_gossip::{Peers, ProbeError};
 use mesh_identity::{IdentityRecord, record_key};
 use mesh_report::report::{Dial, DialTarget, Port};
 use model::HostPort;
+use node_base::state::info::parse_client_address;
 use node_base::state::records;
 use node_base::state::store::StoreHandle;
 use node_services::catalog::Catalog;
@@ -60,6 +61,8 @@ impl AddressBook {
         if let Some(store) = self.store.get() {
             for member in store.status().members() {
                 add(&member.name, Port::Peer, member.peer_addr.parse().ok());
+                let client = parse_client_address(&member.client_addr);
+                add(&member.name, Port::Client, client);
             }
             let identities = records::list(&store.image(), record_key::IDENTITIES);
             for node in identities
@@ -104,6 +107,7 @@ pub(super) async fn dial(target: DialTarget, address: HostPort, limit: Duration)
         target,
         address,
         round_trip_ms: reached.as_ref().ok().map(|it| it.as_millis() as u32),
+        is_refused: matches!(&reached, Err(it) if it.kind() == io::ErrorKind::ConnectionRefused),
         error: reached.err().map(|error| error.to_string()),
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Instant, SystemTime};
 
-use control_api::v1;
+use control_api::{VOTER_WARNING, v1};
 use mesh_gossip::{Liveness, NodeMetadata, Peers, Via, VoterInfo};
 use mesh_identity::{IdentityRecord, record_key};
 use model::{ConfigRevision, HostPort, MeshId, NodeId};
@@ -174,7 +174,7 @@ fn config_state(
         && agents::is_agent(metadata)
         && (state.config_revision > revisions.newest()
             || stamp::differs(inputs.image, state.config_revision, state.config_stamp));
-    // A node whose store has stopped will miss future changes, even if it is current now.
+    // A server without a running store misses changes, even if it is current now.
     if state.store_stopped || is_behind || is_unknown {
         v1::ConfigState::Stale
     } else if state.refused_count > 0 || state.listeners.iter().any(|it| it.fault.is_some()) {
@@ -184,8 +184,8 @@ fn config_state(
     }
 }
 
-/// The live nodes whose stores have stopped. They are still members, but do not participate in
-/// Raft.
+/// The live nodes whose stores have stopped or are still opening. They are still members, but do
+/// not participate in Raft.
 fn without_store(inputs: &Inputs<'_>) -> BTreeSet<NodeId> {
     let others = inputs.peers.alive().map(|peer| &peer.metadata);
     std::iter::once(inputs.local)
@@ -197,6 +197,12 @@ fn without_store(inputs: &Inputs<'_>) -> BTreeSet<NodeId> {
 
 fn describe(metadata: &NodeMetadata, since: SystemTime) -> v1::NodeStatus {
     let (identity, state) = (&metadata.identity, &metadata.state);
+    // For a server that is not known to vote, such as this one while its store opens.
+    let opening = state.startup.iter().filter(|_| state.store_stopped);
+    let opening = opening.map(|reason| v1::Warning {
+        about: VOTER_WARNING.to_owned(),
+        fault: reason.clone(),
+    });
     v1::NodeStatus {
         name: identity.name.to_string(),
         id: identity.node_id.0,
@@ -207,7 +213,7 @@ fn describe(metadata: &NodeMetadata, since: SystemTime) -> v1::NodeStatus {
         addresses: Some(addresses(metadata)),
         listeners: state.listeners.iter().map(listener).collect(),
         refused: state.refused.iter().map(refusal).collect(),
-        warnings: state.warnings.iter().map(warning).collect(),
+        warnings: opening.chain(state.warnings.iter().map(warning)).collect(),
         store_fault: state.store_fault.clone().unwrap_or_default(),
         since: unix_seconds(since),
         load_percent: u32::from(state.load_percent),

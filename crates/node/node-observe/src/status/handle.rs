@@ -1,18 +1,19 @@
 //! A read-only view of the whole node, from which all status reports are built.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
 use control_api::v1;
 use lifecycle::TaskFailure;
-use mesh_gossip::{Gossip, NodeMetadata, NodeState, RefusedResource, Warning};
+use mesh_gossip::{Gossip, NodeMetadata, NodeState, Peers, QuorumInfo, RefusedResource, Warning};
 use model::ConfigRevision;
 use node_base::net::certificates::Certificates;
 use node_base::state::active_config::ActiveConfig;
 use node_base::state::hold;
 use node_base::state::info::NodeInfo;
 use node_base::state::stamp;
-use node_base::state::store::StoreHandle;
+use node_base::state::store::{StoreHandle, StoreState};
 use node_mesh::membership::MembershipStatus;
 use node_proxy::discovery::dns;
 use node_proxy::discovery::health::Standing;
@@ -20,6 +21,7 @@ use node_proxy::discovery::registrations::Registrations;
 use node_services::certificates::CertificateKeeper;
 use node_services::problems::Problems;
 use node_trust::identity::local::LocalIdentity;
+use parking_lot::Mutex;
 use proxy_dns::DnsDiscovery;
 use proxy_server::{ClusterError, FileRoots, FilterError, RootError, WorkerLiveness, WorkerState};
 use store_mvcc::Image;
@@ -71,6 +73,8 @@ pub struct MeshHealth {
 pub struct StatusHandle {
     pub(super) sources: Arc<StatusSources>,
     pub(super) board: Arc<StatusBoard>,
+    /// The names of the servers whose client ports were blocked when they were last dialed.
+    pub(crate) blocked_servers: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl StatusHandle {
@@ -78,6 +82,7 @@ impl StatusHandle {
         Self {
             sources: Arc::new(sources),
             board: Arc::default(),
+            blocked_servers: Arc::default(),
         }
     }
 
@@ -102,7 +107,10 @@ impl StatusHandle {
         // After a restore, an agent is in the new mesh before it runs that mesh's config. Peers
         // would take the old revision for a committed one.
         let is_foreign = sources.info.is_agent() && active.mesh_id != identity.mesh_id;
-        let raft = sources.store.get().map(|store| store.status());
+        let store = sources.store.state();
+        let is_opening = !sources.info.is_agent() && matches!(store, StoreState::Opening);
+        let peers = sources.gossip.peers().borrow().clone();
+        let raft = store.store().map(|store| store.status());
         let leading = raft.filter(|raft| raft.role == Role::Leader && raft.quorum);
         let state = NodeState {
             config_revision: match is_foreign {
@@ -119,14 +127,32 @@ impl StatusHandle {
             listeners: active.listeners.iter().map(metadata::listener).collect(),
             listener_count: active.listeners.len(),
             store_fault: self.store_error(),
-            store_stopped: sources.store.state().stop_reason().is_some(),
+            store_stopped: is_opening || store.stop_reason().is_some(),
+            startup: metadata::startup(&sources.info, &store),
             workers: sources.info.options.workers,
             load_percent,
             challenge_revision: *sources.challenge_revision.borrow(),
             certificates_valid_from: sources.service_certificates.valid_from(),
-            quorum: leading.as_ref().map(voters::describe),
+            quorum: leading.map(|raft| self.judge_voters(&raft, &peers)),
         };
         NodeMetadata { identity, state }
+    }
+
+    fn judge_voters(&self, raft: &RaftStatus, peers: &Peers) -> QuorumInfo {
+        let gossiped = peers.alive().filter_map(|peer| {
+            let NodeMetadata { identity, state } = &peer.metadata;
+            // Without a leader it cannot catch up, which adds nothing.
+            let startup = state.startup.as_deref();
+            let startup = startup.filter(|_| raft.quorum || state.store_stopped)?;
+            Some((identity.node_id, startup))
+        });
+        let own = self.sources.store.state().startup().filter(|_| raft.quorum);
+        let evidence = voters::Evidence {
+            raft,
+            starting: gossiped.chain(own.map(|it| (raft.id, it))).collect(),
+            blocked: &self.blocked_servers.lock(),
+        };
+        voters::judge(&evidence)
     }
 
     /// The status of every node, as seen from this one.
@@ -143,7 +169,7 @@ impl StatusHandle {
         let mut raft = store.as_ref().map_or_else(not_open, Store::status);
         let quorum = match info.is_agent() {
             true => voters::adopt_gossiped(&peers, &mut raft).unwrap_or_default(),
-            false => voters::describe(&raft),
+            false => self.judge_voters(&raft, &peers),
         };
         let mut status = self.board.status(&Inputs {
             local: &self.metadata(),
@@ -216,7 +242,7 @@ impl StatusHandle {
         if let Some(address) = sources.gossip.peers().borrow().duplicate_id {
             return Some(format!(
                 "another process at {address} has this node's id: a data directory was copied; \
-                 stop one of the two and empty its copy"
+                 stop one of the two, and move its copy aside"
             ));
         }
         let store = sources.store.state();

@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
-use mesh_gossip::{Identity, ListenerInfo, RefusedResource, Warning};
+use mesh_gossip::{Identity, ListenerInfo, NodeState, RefusedResource, Warning};
 use model::HostPort;
 use node_base::state::active_config::ListenerStatus;
 use node_base::state::info::{AGENT_ROLES, NodeInfo};
+use node_base::state::store::StoreState;
 use node_mesh::membership::bootstrap;
 use node_mesh::reports::XDS_ROLE;
 use proxy_syntax::Diagnostic;
@@ -48,6 +49,22 @@ pub fn identity(info: &NodeInfo, gossip_addr: SocketAddr) -> Identity {
         identity.bootstrap_expect = None;
     }
     identity
+}
+
+/// The state that a node gossips first. It replaces that of its previous process.
+pub fn initial_state(info: &NodeInfo) -> NodeState {
+    let startup = startup(info, &StoreState::Opening);
+    NodeState {
+        store_stopped: startup.is_some(),
+        startup,
+        ..NodeState::default()
+    }
+}
+
+/// See [`NodeState::startup`].
+pub(super) fn startup(info: &NodeInfo, store: &StoreState) -> Option<String> {
+    let startup = store.startup().filter(|_| !info.is_agent());
+    startup.map(str::to_owned)
 }
 
 pub(super) fn listener(outcome: &ListenerStatus) -> ListenerInfo {

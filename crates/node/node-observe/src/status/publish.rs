@@ -44,6 +44,8 @@ async fn publish(status: &StatusHandle) {
     let mut foreign_nodes = BTreeSet::new();
     loop {
         batched.subscribe_to_store();
+        let store = &status.sources.store;
+        let is_starting = store.state().startup().is_some();
         if let Err(error) = status.sources.gossip.publish(|| status.metadata()) {
             tracing::warn!(fault = %error, "failed to gossip this node's state");
         }
@@ -51,6 +53,7 @@ async fn publish(status: &StatusHandle) {
         tokio::select! {
             () = immediate.changed() => {}
             () = batched.changed() => {}
+            () = async { store.opened().await.caught_up().await }, if is_starting => {}
             () = tokio::time::sleep(REFRESH_INTERVAL) => {}
         }
     }

@@ -1,6 +1,10 @@
-//! The health of voters in the mesh status. The store judges it; agents learn it from gossip.
+//! Which voters work, for the mesh status, the failure tolerance and `doctor --can-stop`.
+//!
+//! Servers add what they know about processes and client ports to the store's judgement. Those
+//! additions never reach Raft, so they move no leadership and remove no member. Agents learn the
+//! result from gossip.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use control_api::{VOTER_WARNING, v1};
@@ -15,8 +19,19 @@ use tokio::sync::watch;
 /// A problem is logged when two checks this far apart find it.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The store's judgement, in words.
-pub(super) fn describe(raft: &RaftStatus) -> QuorumInfo {
+/// What a server knows about the voters.
+pub(super) struct Evidence<'a> {
+    /// The store's judgement. For a few seconds it may rest on a voter's previous process.
+    pub(super) raft: &'a RaftStatus,
+    /// The servers whose current process is not in Raft yet, each with its own reason.
+    pub(super) starting: BTreeMap<NodeId, &'a str>,
+    /// The names of the servers whose client ports are blocked.
+    pub(super) blocked: &'a BTreeSet<String>,
+}
+
+/// Why each voter does not work, if it does not.
+pub(super) fn judge(evidence: &Evidence<'_>) -> QuorumInfo {
+    let raft = evidence.raft;
     let voter = |voter: &Member| {
         let problem = raft.unhealthy.get(&voter.id).copied();
         let replicates = match problem {
@@ -28,10 +43,14 @@ pub(super) fn describe(raft: &RaftStatus) -> QuorumInfo {
         };
         // Without a quorum every voter is unconfirmed, which adds nothing.
         let problem = problem.filter(|_| raft.quorum || replicates.is_some());
+        let startup = evidence.starting.get(&voter.id).map(|it| (*it).to_owned());
+        let is_blocked = evidence.blocked.contains(&voter.name);
         VoterInfo {
             id: voter.id,
             replicates,
-            problem: problem.map(|it| explain(raft, it)),
+            problem: startup
+                .or_else(|| problem.map(|it| explain(raft, it)))
+                .or_else(|| is_blocked.then(|| "no node reaches its client port".to_owned())),
         }
     };
     QuorumInfo {
@@ -140,5 +159,39 @@ pub(super) async fn log_changes(statuses: watch::Receiver<RaftStatus>, events: E
             }
         }
         previous = raft.unhealthy;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_voter_works_only_if_no_evidence_is_against_it() {
+        let member = |id: u64| Member {
+            id: NodeId(id),
+            name: format!("n{id}"),
+            peer_addr: String::new(),
+            client_addr: String::new(),
+        };
+        for case in 0..8 {
+            let [is_silent, is_starting, is_blocked] = [1, 2, 4].map(|bit| case & bit != 0);
+            let silent = is_silent.then_some((NodeId(2), VoterProblem::Silent));
+            let raft = RaftStatus {
+                role: Role::Leader,
+                quorum: true,
+                voters: (1..=3).map(member).collect(),
+                unhealthy: silent.into_iter().collect(),
+                ..RaftStatus::not_open(NodeId(1), None)
+            };
+            let judged = judge(&Evidence {
+                raft: &raft,
+                starting: BTreeMap::from_iter(is_starting.then_some((NodeId(2), "it loads"))),
+                blocked: &BTreeSet::from_iter(is_blocked.then(|| "n2".to_owned())),
+            });
+            let works = Vec::from_iter(judged.voters.iter().map(|it| it.problem.is_none()));
+            assert_eq!(works, [true, case == 0, true], "case {case}");
+            assert_eq!(judged.voters[1].replicates, Some(!is_silent), "case {case}");
+        }
     }
 }

@@ -47,7 +47,9 @@ pub(super) async fn run(sources: Arc<ViewSources>, events: EventLog) {
     loop {
         let (reporters, shared) = (sources.reporters.including_unseen(), Arc::clone(&sources));
         let context = Arc::new(blocking::run(move || Context::new(&shared)).await);
-        let dials = monitor.until_dial == 0 && !sources.info.is_agent();
+        // `doctor` may have found the blocked port, and only a dial shows that it has opened.
+        let is_due = monitor.until_dial == 0 || !sources.status.blocked_servers.lock().is_empty();
+        let dials = is_due && !sources.info.is_agent();
         let dialed_max = if dials { DIALED_NODES_MAX } else { 0 };
         let (vitals, checkups, xds) = tokio::join!(
             Box::pin(fetch_vitals(&reporters)),

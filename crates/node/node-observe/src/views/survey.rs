@@ -4,13 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use control_api::{VOTER_WARNING, v1};
-use mesh_report::doctor::{Facts, NodeFacts, NodeRole, Probe, Refusal, plan_dials};
+use mesh_report::doctor::{
+    Facts, NodeFacts, NodeRole, Probe, Refusal, blocked_servers, mark_refusing_nodes_down,
+    plan_dials,
+};
 use mesh_report::problem::Key;
-use mesh_report::report::ReportRequest;
+use mesh_report::report::{Checkup, ReportRequest};
 use mesh_report::sites;
 use mesh_report::view::Xds;
 use model::NodeName;
 use node_base::blocking;
+use node_base::state::info::parse_client_address;
 use node_config::staging::record;
 use node_mesh::reports::{Fetched, Reporters};
 use node_services::catalog::Catalog;
@@ -45,6 +49,7 @@ pub(super) struct Vitals {
 }
 
 /// Only `dialed_max` nodes dial each other, and servers come first. `rotation` selects the paths.
+/// The status learns which client ports are blocked.
 pub(super) async fn fetch_checkups(
     reporters: &Reporters,
     sources: &ViewSources,
@@ -57,9 +62,27 @@ pub(super) async fn fetch_checkups(
         let mut nodes = known_nodes(&context, &services);
         nodes.sort_by_key(|it| (it.role == NodeRole::Agent, !it.has_instances));
         nodes.truncate(dialed_max);
-        plan_dials(&nodes, rotation.into())
+        (plan_dials(&nodes, rotation.into()), nodes)
     });
-    Arc::new(reporters.checkups(plan.await).await)
+    let (plan, mut nodes) = plan.await;
+    let fetched = Arc::new(reporters.checkups(plan).await);
+    if dialed_max > 0 {
+        let checkups = Arc::clone(&fetched);
+        let blocked = blocking::run(move || {
+            for node in &mut nodes {
+                node.checkup = checkup_of(&checkups, &node.name);
+            }
+            blocked_servers(&nodes)
+        });
+        let blocked = blocked.await;
+        *sources.status.blocked_servers.lock() = blocked;
+    }
+    fetched
+}
+
+fn checkup_of(fetched: &Fetched, name: &str) -> Option<Checkup> {
+    let report = fetched.reports.get(&name.parse::<NodeName>().ok()?)?;
+    report.checkup.clone()
 }
 
 pub(super) async fn fetch_vitals(reporters: &Reporters) -> Vitals {
@@ -118,6 +141,11 @@ pub(super) fn facts(
     let mut nodes = known_nodes(context, &sources.services);
     nodes.retain(|it| !is_agent || (it.name == status.answered_by && !it.is_down));
     add_measurements(&mut nodes, measured);
+    mark_refusing_nodes_down(&mut nodes);
+    // The status may still count a voter that the dials have found to be down.
+    let voters = context.raft.voters.len();
+    let is_up = |it: &&NodeFacts| it.role == NodeRole::Voter && !it.is_down;
+    let spare = (nodes.iter().filter(is_up).count()).saturating_sub(voters / 2 + 1);
     let services = config.services.values().filter(|_| !is_agent);
     let mut services = Vec::from_iter(services.map(|it| sources.services.describe(it)));
     settings::add_reports(&mut services, reports);
@@ -134,8 +162,8 @@ pub(super) fn facts(
             it.rollout.state == rollout::State::Paused || it.rollout.revert_error.is_some()
         }),
         has_quorum: status.has_quorum,
-        voters: context.raft.voters.len(),
-        failure_tolerance: context.failure_tolerance.unwrap_or(0),
+        voters,
+        failure_tolerance: context.failure_tolerance.unwrap_or(0).min(spare),
         mistaken_founding: (sources.status.other_mesh_warning())
             .filter(|_| status.config_revision == 0),
         is_changing_voters: context.raft.joint,
@@ -203,6 +231,9 @@ fn known_nodes(context: &Context, services: &Catalog) -> Vec<NodeFacts> {
             zone: node.zone.clone(),
             only_dials_out: node.warnings.iter().any(|it| it.about == sites::INBOUND),
             has_instances: hosts.contains_key(&node.name),
+            has_loopback_client_port: (node.addresses.as_ref())
+                .and_then(|it| parse_client_address(&it.client))
+                .is_some_and(|it| it.host().is_loopback()),
             is_unseen: node.state() == v1::ConfigState::Unspecified,
             is_stale: node.state() == v1::ConfigState::Stale,
             voter_problem: control_api::voter_problem(node)
@@ -217,7 +248,8 @@ fn known_nodes(context: &Context, services: &Catalog) -> Vec<NodeFacts> {
                 .filter_map(|it| Some((name(it)?, it.fault.clone())))
                 .collect(),
             has_store_stopped: node.state() == v1::ConfigState::Stale
-                && node.role() == v1::Role::None,
+                && node.role() == v1::Role::None
+                && !node.store_fault.is_empty(),
             error: Some(node.store_fault.clone()).filter(|error| !error.is_empty()),
             ..NodeFacts::default()
         }
@@ -242,11 +274,7 @@ fn add_measurements(nodes: &mut [NodeFacts], measured: &Measurements) {
             .or_else(|| measured.checkups.missing.get(&name))
             .cloned();
         node.probe = probes.get(&node.name).copied();
-        node.checkup = measured
-            .checkups
-            .reports
-            .get(&name)
-            .and_then(|it| it.checkup.clone());
+        node.checkup = checkup_of(&measured.checkups, &node.name);
         if let Some(report) = reports.reports.get(&name) {
             node.service_problems.clone_from(&report.service_problems);
             node.symptoms.clone_from(&report.symptoms);
