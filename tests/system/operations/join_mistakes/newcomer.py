@@ -97,7 +97,7 @@ class Newcomer:
         is_advised = self.printed_address in error and re.search("restart the server.*--advertise", error)
         if self.printed_address == address or not is_advised:
             return False
-        check(address in self.first.screen(), f"init did not print its address {address}")
+        until(f"init prints its address {address}", lambda: address in self.first.screen(), 30)
         self.first.start(advertise=address)
         self.found()
         shell.start(token=self.token, server=None)
