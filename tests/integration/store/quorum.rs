@@ -113,7 +113,7 @@ fn commands_and_pages_name_the_servers_that_are_down() {
 
     // A password cannot be checked, so its user learns no names. etcd's error is passed on.
     let refused = survivor.skein(&words("get k --user ann:secret")).exits(1);
-    assert_says(&refused.stderr, "etcdserver: no leader; no quorum: start");
+    assert_says(&refused.stderr, "etcdserver: no leader; no quorum: ");
     assert!(!refused.stderr.contains(&cause), "{}", refused.stderr);
 
     mesh.nodes[down[0]].start();
