@@ -6,7 +6,7 @@ pub mod fleet;
 pub mod services;
 mod tls_files;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -395,6 +395,16 @@ impl NodeOptions {
     /// Whether clients connect with TLS.
     pub fn is_client_tls(&self) -> bool {
         self.has_builtin_ca || self.client_tls.is_configured()
+    }
+
+    /// The certificates, keys and CAs of all ports.
+    pub fn tls_paths(&self) -> BTreeSet<&PathBuf> {
+        let xds = self.xds.is_some().then_some(&self.xds_tls);
+        let ports = [&self.client_tls, &self.peer_tls, &self.admin_tls];
+        (ports.into_iter().chain(xds))
+            .flat_map(|it| [&it.cert, &it.key, &it.trusted_ca])
+            .flatten()
+            .collect()
     }
 
     /// The client port's TLS files, if it uses TLS.

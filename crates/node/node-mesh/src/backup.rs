@@ -48,13 +48,14 @@ struct Saved {
 }
 
 impl Saved {
-    /// Blocks.
-    fn new(file: &VerifiedFile, store: &Store, keys_version: Option<usize>) -> Self {
-        Self {
-            backup: LastBackup::of(file, &store.image()),
+    async fn new(file: VerifiedFile, store: &Store, keys_version: Option<usize>) -> Self {
+        let image = store.image();
+        blocking::run(move || Self {
+            backup: LastBackup::of(&file, &image),
             envelope: KeyEnvelope::of(&file.info),
             keys_version,
-        }
+        })
+        .await
     }
 }
 
@@ -69,6 +70,7 @@ impl ScheduledSnapshots {
         self.stats.publish(&status);
         let store = store.opened().await;
         self.wait_for_complete_state(&store).await;
+        let earlier = self.with_directory(BackupDir::modified).await;
         let mut last = self.find_last(&store).await;
         let (mut saved_at, mut failed_at) = (None::<Instant>, None);
         loop {
@@ -77,9 +79,9 @@ impl ScheduledSnapshots {
             let attempts = Attempts {
                 since_success: saved_at.map(|at| at.elapsed()),
                 failed_at,
+                earlier,
             };
-            let delay =
-                (self.directory()).time_until_due(&self.schedule, SystemTime::now(), attempts);
+            let delay = attempts.time_until_due(&self.schedule, SystemTime::now());
             let early = async {
                 while failed_at.is_some()
                     || last.as_ref().is_some_and(|it| self.is_current(it, &store))
@@ -100,11 +102,17 @@ impl ScheduledSnapshots {
         }
     }
 
-    fn directory(&self) -> BackupDir {
-        BackupDir {
+    /// The only access to the directory, which may be on a mount that hangs.
+    async fn with_directory<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&BackupDir) -> T + Send + 'static,
+    ) -> T {
+        let directory = BackupDir {
             dir: self.schedule.dir.clone(),
             name: self.info.options.name.clone(),
-        }
+        };
+        let subject = format!("snapshots in {}", directory.dir.display());
+        blocking::run_detached(&subject, move || work(&directory)).await
     }
 
     fn keys_version(&self) -> usize {
@@ -122,9 +130,9 @@ impl ScheduledSnapshots {
 
     /// The snapshot that an earlier process saved of this mesh.
     async fn find_last(&self, store: &Store) -> Option<Saved> {
-        let (directory, store) = (self.directory(), store.clone());
-        blocking::run(move || {
-            if let files @ 1.. = directory.count_foreign(store.mesh_id()) {
+        let mesh_id = store.mesh_id();
+        let newest = self.with_directory(move |directory| {
+            if let files @ 1.. = directory.count_foreign(mesh_id) {
                 tracing::warn!(
                     files,
                     dir = %directory.dir.display(),
@@ -132,12 +140,10 @@ impl ScheduledSnapshots {
                      if this machine lost its disk, use `skein snapshot restore`"
                 );
             }
-            let file = directory
-                .newest()
-                .filter(|file| file.info.mesh_id == store.mesh_id())?;
-            Some(Saved::new(&file, &store, None))
-        })
-        .await
+            directory.newest()
+        });
+        let file = newest.await.filter(|file| file.info.mesh_id == mesh_id)?;
+        Some(Saved::new(file, store, None).await)
     }
 
     /// False if the recovery key has changed, or a data key that `last` lacks may have arrived.
@@ -154,14 +160,15 @@ impl ScheduledSnapshots {
     async fn save(&self, store: &Store) -> io::Result<Saved> {
         let keys_version = Some(self.keys_version());
         let archive = store.archive().await;
-        let (directory, keep, store) = (self.directory(), self.schedule.keep, store.clone());
-        blocking::run(move || {
+        let keep = self.schedule.keep;
+        let write = move |directory: &BackupDir| {
             let file = directory.write(&archive, SystemTime::now())?;
             directory.prune(&file, keep)?;
             tracing::info!(path = %file.path.display(), bytes = file.info.bytes, "saved a snapshot");
-            Ok(Saved::new(&file, &store, keys_version))
-        })
-        .await
+            io::Result::Ok(file)
+        };
+        let file = self.with_directory(write).await?;
+        Ok(Saved::new(file, store, keys_version).await)
     }
 
     fn report(&self, result: &io::Result<Saved>) {

@@ -1,12 +1,13 @@
 //! The part of this node's report that holds its tests for `skein doctor`.
 
 mod disks;
+mod mounts;
 mod ports;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use mesh_report::report::{Backup, Checkup, Report, ReportRequest};
 use node_base::state::info::NodeInfo;
 use node_mesh::backup::{BackupStats, RESERVED_BYTES, Restorable};
@@ -53,14 +54,16 @@ impl ReportPart for CheckupPart {
         let known = self.addresses.look_up(targets).into_iter();
         let dials =
             join_all(known.map(|(target, address)| ports::dial(target, address, TEST_TIMEOUT)));
+        let info = Arc::clone(&self.info);
+        let hung = async move { mounts::unresponsive(&info.options, TEST_TIMEOUT).await };
         // A task, because timers on this thread would panic if the runtime shut down.
-        let Ok((dials, disks)) = Handle::current().block_on(tokio::spawn(join(dials, disks)))
-        else {
+        let tests = tokio::spawn(join3(dials, disks, hung));
+        let Ok((dials, disks, hung)) = Handle::current().block_on(tests) else {
             return;
         };
         report.checkup = Some(Checkup {
             dials,
-            disks: disks.into_iter().flatten().collect(),
+            disks: disks.into_iter().flatten().chain(hung).collect(),
             log_errors: self.log_errors(),
             backup: self.backup(),
             login_errors: self.proxy.login_errors(),

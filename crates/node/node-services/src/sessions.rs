@@ -32,12 +32,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use node_base::blocking;
 use node_base::state::active_config::ActiveConfig;
 use proxy_config::compiled::TargetNode;
 use proxy_server::{Callers, Identified};
 use service_local::protocol::{Refusal, RefusalKind};
 use service_local::{Channel, SocketAddress};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -145,7 +147,9 @@ impl Sessions {
         active: &watch::Receiver<Arc<ActiveConfig>>,
     ) -> UnixListener {
         loop {
-            let error = match socket.bind().await {
+            let (address, runtime) = (socket.clone(), Handle::current());
+            let bind = move || runtime.block_on(address.bind());
+            let error = match blocking::run_detached(&format!("binding {socket}"), bind).await {
                 Ok(listener) => {
                     self.bind_error.send_replace(None);
                     return listener;

@@ -36,7 +36,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use crate::error::RunError;
-use crate::file_limit;
+use crate::{file_limit, key_files};
 
 /// Clones share the same proxy.
 #[derive(Clone)]
@@ -63,8 +63,7 @@ pub(crate) struct DataPlane {
 impl DataPlane {
     /// Starts the proxy with the last-known-good config and endpoints.
     pub(crate) async fn start(options: &NodeOptions) -> Result<Self, RunError> {
-        let key_file = options.gossip_key_file.as_deref();
-        let gossip_keys = key_file.map_or_else(|| Ok(KeyRing::development()), KeyRing::load)?;
+        let gossip_keys = key_files::gossip_keys(options).await?;
         let data_keys = DataKeys::load(&options.data_dir, gossip_keys.clone());
         let filters = filter_context(options, &gossip_keys, &data_keys);
         let modules = Arc::new(ModuleCache::new(&options.data_dir));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use mesh_gossip::{KeyError, WrongKeyError};
 use model::NodeName;
+use node_base::blocking::UNRESPONSIVE;
 use node_base::net::sockets::AddressError;
 use node_trust::identity::founding::FoundingError;
 use node_trust::identity::local::IdentityError;
@@ -23,6 +24,9 @@ pub enum RunError {
     /// A certificate, private key or CA cannot be loaded.
     #[error("{0}")]
     Tls(#[from] tls::LoadError),
+    /// Reading these keys or certificates timed out.
+    #[error("failed to read {0}: {UNRESPONSIVE}; check its mount")]
+    Unresponsive(String),
     /// The credentials from the built-in CA cannot be loaded.
     #[error("{0}")]
     Identity(#[from] IdentityError),

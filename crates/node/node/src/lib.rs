@@ -12,6 +12,7 @@ pub(crate) mod error;
 mod events;
 mod file_limit;
 mod identity;
+mod key_files;
 mod node;
 mod restart;
 mod shutdown;

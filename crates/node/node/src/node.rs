@@ -48,6 +48,7 @@ use crate::data_dir::{self, RejoinCause};
 use crate::data_plane::DataPlane;
 use crate::error::RunError;
 use crate::identity::NodeIdentity;
+use crate::key_files;
 
 /// One run of the control plane, with the data plane that it drives.
 pub(crate) struct Node {
@@ -123,7 +124,7 @@ impl Node {
     ) -> Result<(Self, Startup), RunError> {
         let data_dir = data_dir::open(&options.data_dir)?;
         let identity = NodeIdentity::load(&options)?;
-        let certificates = load_certificates(&options, identity.as_ref())?;
+        let certificates = load_certificates(&options, identity.as_ref()).await?;
         let id = data_dir.identity().node_id;
         refuse_copy(&options, id, identity.as_ref(), &certificates).await?;
         // Bind first, so that a port in use fails the start before any traffic is accepted.
@@ -351,11 +352,11 @@ impl Node {
     }
 }
 
-fn load_certificates(
+async fn load_certificates(
     options: &NodeOptions,
     identity: Option<&NodeIdentity>,
 ) -> Result<Certificates, RunError> {
-    let files = Certificates::load(options)?;
+    let files = key_files::certificates(options).await?;
     Ok(match identity {
         Some(identity) => identity.certificates(files),
         None => files,

@@ -126,6 +126,7 @@ async fn start_proxy_only(options: &NodeOptions, error: &RunError) -> Option<Han
         error,
         RunError::DataDir(NotWritable { .. } | Io { .. })
             | RunError::Tls(_)
+            | RunError::Unresponsive(_)
             | RunError::Identity(_)
             | RunError::Address(AddressError::Resolve { .. })
     );

@@ -18,7 +18,7 @@ pub(super) fn disks(facts: &Facts) -> Check {
             least = Some(least.unwrap_or(free).min(free));
             let spare = disk.free_bytes.checked_sub(disk.needed_bytes);
             if let Some(error) = &disk.error {
-                let message = format!("its {directory} cannot be written: {error}");
+                let message = format!("its {directory} cannot be used: {error}");
                 check.add(
                     Code::DiskFull,
                     Outcome::Failure,

@@ -136,7 +136,9 @@ impl AuditLog {
         self.record("Stop", json!({}));
         shared.lock().is_closing = true;
         shared.changed.notify_all();
-        if !shared.wait(STALL_TIMEOUT, |state| state.is_closed) {
+        let silence = shared.lock().heartbeat.elapsed();
+        let limit = STALL_TIMEOUT.saturating_sub(silence.saturating_sub(CHECK_INTERVAL));
+        if !shared.wait(limit, |state| state.is_closed) {
             tracing::error!("the audit log has stalled; its last lines may be lost");
         }
     }

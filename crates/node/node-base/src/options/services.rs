@@ -1,6 +1,7 @@
 //! The addresses that a node uses for calls between services.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::str::FromStr;
 
 use model::{Host, HostPort, ServiceRange};
@@ -36,6 +37,14 @@ pub enum ServiceDns {
 }
 
 impl ServiceAddresses {
+    /// The file of the socket, unless that is abstract.
+    pub fn socket_path(&self) -> Option<&PathBuf> {
+        match &self.socket {
+            SocketAddress::Path(path) => Some(path),
+            SocketAddress::Abstract(_) => None,
+        }
+    }
+
     /// Where the service port listens. No name is resolved, because the proxy starts without DNS.
     pub fn service_port(&self, gossip: &PortAddresses) -> SocketAddr {
         let ip = match gossip.listen.first().map(HostPort::host) {

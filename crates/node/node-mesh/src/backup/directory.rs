@@ -34,6 +34,23 @@ pub(super) struct Attempts {
     pub(super) since_success: Option<Duration>,
     /// Set if the last attempt failed.
     pub(super) failed_at: Option<SystemTime>,
+    /// [`BackupDir::modified`] at the start.
+    pub(super) earlier: Option<SystemTime>,
+}
+
+impl Attempts {
+    /// The time until the next snapshot is due. A file's time is used only before the first
+    /// attempt, because it may come from another clock, as on a network drive.
+    pub(super) fn time_until_due(self, schedule: &SnapshotSchedule, now: SystemTime) -> Duration {
+        // A time in the future means that a clock is or was wrong; treat it as overdue.
+        let since = |then: SystemTime| now.duration_since(then).unwrap_or(schedule.interval);
+        let retry = RETRY_DELAY.min(schedule.interval);
+        if let Some(failed) = self.failed_at {
+            return retry.saturating_sub(since(failed));
+        }
+        let age = self.since_success.or_else(|| self.earlier.map(since));
+        age.map_or(Duration::ZERO, |age| schedule.interval.saturating_sub(age))
+    }
 }
 
 /// One node's snapshots in a directory that other nodes may share.
@@ -44,29 +61,11 @@ pub(super) struct BackupDir {
 }
 
 impl BackupDir {
-    /// The time until the next snapshot is due. File times are used only before the first attempt,
-    /// because they may come from another clock, as on a network drive.
-    pub(super) fn time_until_due(
-        &self,
-        schedule: &SnapshotSchedule,
-        now: SystemTime,
-        attempts: Attempts,
-    ) -> Duration {
-        // A time in the future means that a clock is or was wrong; treat it as overdue.
-        let since = |then: SystemTime| now.duration_since(then).unwrap_or(schedule.interval);
-        let retry = RETRY_DELAY.min(schedule.interval);
-        if let Some(failed) = attempts.failed_at {
-            return retry.saturating_sub(since(failed));
-        }
-        if let Some(saved) = attempts.since_success {
-            return schedule.interval.saturating_sub(saved);
-        }
-        // If the directory is unreadable, the write reports that.
-        let newest = self.files().ok().and_then(|mut files| files.pop());
-        let saved = newest.and_then(|path| fs::metadata(path).ok()?.modified().ok());
-        saved.map_or(Duration::ZERO, |saved| {
-            schedule.interval.saturating_sub(since(saved))
-        })
+    /// When the newest snapshot was written. If the directory is unreadable, the next write reports
+    /// that. Blocks.
+    pub(super) fn modified(&self) -> Option<SystemTime> {
+        let newest = self.files().ok()?.pop()?;
+        fs::metadata(newest).ok()?.modified().ok()
     }
 
     /// Writes and verifies a snapshot atomically. Blocks.
@@ -285,49 +284,35 @@ mod tests {
             keep: 3,
         };
         let now = SystemTime::now();
-        let never = Attempts::default();
-        assert_eq!(
-            backups.time_until_due(&schedule, now, never),
-            Duration::ZERO
-        );
+        let at_start = || Attempts {
+            earlier: backups.modified(),
+            ..Attempts::default()
+        };
+        assert_eq!(at_start().time_until_due(&schedule, now), Duration::ZERO);
         // A snapshot from an earlier run counts too.
         backups.write(&archive(), now).unwrap();
-        let delay = backups.time_until_due(&schedule, now + Duration::from_secs(600), never);
+        let never = at_start();
+        let delay = never.time_until_due(&schedule, now + Duration::from_secs(600));
         assert!(
             delay > Duration::from_secs(2_900) && delay <= schedule.interval,
             "{delay:?}"
         );
         let later = now + Duration::from_secs(3_700);
-        assert_eq!(
-            backups.time_until_due(&schedule, later, never),
-            Duration::ZERO
-        );
+        assert_eq!(never.time_until_due(&schedule, later), Duration::ZERO);
         // A failure is not retried immediately.
-        assert_eq!(
-            backups.time_until_due(
-                &schedule,
-                later,
-                Attempts {
-                    failed_at: Some(later),
-                    ..never
-                }
-            ),
-            RETRY_DELAY
-        );
+        let failed = Attempts {
+            failed_at: Some(later),
+            ..never
+        };
+        assert_eq!(failed.time_until_due(&schedule, later), RETRY_DELAY);
         // If the clock is behind the file times, the newest file is in the future.
         let before = now - Duration::from_secs(60);
-        assert_eq!(
-            backups.time_until_due(&schedule, before, never),
-            Duration::ZERO
-        );
+        assert_eq!(never.time_until_due(&schedule, before), Duration::ZERO);
         let saved = Attempts {
             since_success: Some(Duration::from_secs(600)),
             ..never
         };
-        assert_eq!(
-            backups.time_until_due(&schedule, before, saved).as_secs(),
-            3_000
-        );
+        assert_eq!(saved.time_until_due(&schedule, before).as_secs(), 3_000);
     }
 
     #[test]

@@ -1,20 +1,17 @@
 //! Measures the file systems that this node writes to.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_report::report::Disk;
 use node_base::blocking;
 use rustix::fs::{Access, StatVfs, access, statvfs};
-use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 #[derive(Clone)]
 pub(super) struct Directory {
     description: String,
-    /// Locked during a measurement, so that a hung mount blocks only one thread.
-    path: Arc<Mutex<PathBuf>>,
+    path: PathBuf,
     /// The space that it needs besides that for a snapshot.
     reserve_bytes: u64,
 }
@@ -23,17 +20,16 @@ impl Directory {
     pub(super) fn new(purpose: &str, path: &Path, reserve_bytes: u64) -> Self {
         Self {
             description: format!("{purpose} directory {}", path.display()),
-            path: Arc::new(Mutex::new(path.to_owned())),
+            path: path.to_owned(),
             reserve_bytes,
         }
     }
 
     /// `None` for a file system without a size, as some network mounts are.
     pub(super) async fn measure(self, snapshot_bytes: u64, limit: Duration) -> Option<Disk> {
-        let measured = timeout(limit, async {
-            let path = Arc::clone(&self.path).lock_owned().await;
-            blocking::run(move || writable_file_system(&path)).await
-        });
+        let path = self.path.clone();
+        let measure = move || writable_file_system(&path);
+        let measured = timeout(limit, blocking::run_detached(&self.description, measure));
         let mut disk = Disk {
             directory: self.description.clone(),
             needed_bytes: self.reserve_bytes + snapshot_bytes,
@@ -48,7 +44,7 @@ impl Directory {
                 disk.error = lacks_inodes.then(|| "no inode is free".to_owned());
             }
             Ok(Err(error)) => disk.error = Some(error.to_string()),
-            Err(_) => disk.error = Some("the file system does not respond".to_owned()),
+            Err(_) => disk.error = Some(blocking::UNRESPONSIVE.to_owned()),
         }
         Some(disk)
     }

@@ -152,7 +152,15 @@ impl NodeFiles {
     }
 
     pub(super) async fn check_root(self: &Arc<Self>, files: &Files) -> Result<(), FileError> {
-        self.with_root(files, CHECK_TIMEOUT, |_| Ok(())).await
+        let queue = self.queue(&files.root);
+        let permit = timeout(CHECK_TIMEOUT, queue.check_permit()).await;
+        let permit = permit.map_err(|_| FileError::Timeout)?;
+        // The job owns the permit, so a check that hangs keeps it after the timeout.
+        let release = move |_| {
+            drop(permit);
+            Ok(())
+        };
+        self.with_root(files, CHECK_TIMEOUT, release).await
     }
 
     /// Checks that the root and one of the fallbacks can be served.

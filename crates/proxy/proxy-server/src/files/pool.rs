@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use rustix::io::Errno;
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore};
 
 use super::error::FileError;
 
@@ -30,11 +30,17 @@ pub(super) fn spawn(job: impl FnOnce() + Send + 'static) {
 
 /// One root's share of the threads.
 #[derive(Debug, Clone)]
-pub(super) struct Queue(Arc<Semaphore>);
+pub(super) struct Queue {
+    threads: Arc<Semaphore>,
+    check: Arc<Mutex<()>>,
+}
 
 impl Default for Queue {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(THREADS_PER_ROOT_MAX)))
+        Self {
+            threads: Arc::new(Semaphore::new(THREADS_PER_ROOT_MAX)),
+            check: Arc::default(),
+        }
     }
 }
 
@@ -44,7 +50,7 @@ impl Queue {
         &self,
         job: impl FnOnce() -> Result<T, FileError> + Send + 'static,
     ) -> Result<T, FileError> {
-        let permit = self.0.clone().acquire_owned().await;
+        let permit = self.threads.clone().acquire_owned().await;
         let running = POOL.spawn_blocking(move || {
             let _permit = permit;
             job()
@@ -52,12 +58,17 @@ impl Queue {
         running.await.map_err(|_| Errno::IO)?
     }
 
+    /// The permit for the root's one periodic check.
+    pub(super) async fn check_permit(&self) -> OwnedMutexGuard<()> {
+        self.check.clone().lock_owned().await
+    }
+
     pub(super) fn has_spare_threads(&self) -> bool {
-        self.0.available_permits() >= THREADS_PER_ROOT_MAX / 2
+        self.threads.available_permits() >= THREADS_PER_ROOT_MAX / 2
     }
 
     pub(super) fn is_in_use(&self) -> bool {
-        Arc::strong_count(&self.0) > 1
+        Arc::strong_count(&self.threads) > 1
     }
 }
 

@@ -1,15 +1,18 @@
 //! Runs the program of `--acme-dns-command`, without a shell. Only the node's own options name it.
 
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
 use model::NodeName;
+use node_base::blocking;
 use proxy_dns::txt::{Operation, TxtRecord};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, ChildStderr, Command};
+use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -61,16 +64,29 @@ impl Drop for Running {
     }
 }
 
-async fn execute(program: &Path, operation: Operation, record: &TxtRecord) -> io::Result<()> {
+async fn start(program: &Path, operation: Operation, record: &TxtRecord) -> io::Result<Running> {
     let verb = match operation {
         Operation::Add => "present",
         Operation::Remove => "cleanup",
     };
-    let mut command = Command::new(program);
-    command.arg(verb).arg(&record.name).arg(&record.value);
-    command.env("SKEIN_DNS_ZONE", &record.zone).process_group(0);
-    command.stdin(Stdio::null()).stdout(Stdio::null());
-    let mut running = Running(command.stderr(Stdio::piped()).spawn()?);
+    let subject = format!("running {}", program.display());
+    // A child that hung before `exec` would keep the node's ports and locks, so wait here instead.
+    let path = program.to_owned();
+    blocking::run_detached(&subject, move || drop(File::open(path))).await;
+    let (program, record, runtime) = (program.to_owned(), record.clone(), Handle::current());
+    let spawn = move || {
+        let _context = runtime.enter();
+        let mut command = Command::new(program);
+        command.arg(verb).arg(&record.name).arg(&record.value);
+        command.env("SKEIN_DNS_ZONE", &record.zone).process_group(0);
+        command.stdin(Stdio::null()).stdout(Stdio::null());
+        command.stderr(Stdio::piped()).spawn().map(Running)
+    };
+    blocking::run_detached(&subject, spawn).await
+}
+
+async fn execute(program: &Path, operation: Operation, record: &TxtRecord) -> io::Result<()> {
+    let mut running = start(program, operation, record).await?;
     let (mut stderr, mut tail) = (running.0.stderr.take(), Vec::new());
     tokio::select! {
         _ = running.0.wait() => {}
