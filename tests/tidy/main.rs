@@ -1,9 +1,10 @@
 //! Structural rules that the compiler does not check: dependency directions between crates and
-//! between modules, file headers and sizes, and references in the documentation.
+//! between modules, blocking calls, file headers and sizes, and references in the documentation.
 
 // Test helpers also fail by panicking.
 #![allow(clippy::unwrap_used)]
 
+mod blocking;
 mod builds;
 mod crates;
 mod docs;
