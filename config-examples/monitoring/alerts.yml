@@ -10,7 +10,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped."
-      # A node that cannot be scraped has the alert above, and a server that is cut off takes all others for down.
+      # Without a running server, no node reports `no-quorum`. The second half ignores agents that still run.
+      - alert: SkeinAllServersDown
+        expr: |
+          max by (job) (up{job=~".*skein.*"}) == 0
+          or max by (job) (up{job=~".*skein.*"} and on (job, instance) last_over_time(etcd_server_has_leader[1d])) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No server of {{ $labels.job }} can be scraped, so its store is probably down."
+      - alert: SkeinNodeCrashing
+        expr: max by (job, code, subject) (skein_problem{code="node-crashing"})
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.subject }} keeps restarting without a clean stop; check its log and its memory."
+      # A node that cannot be scraped has SkeinNodeDown, and a server that is cut off takes all others for down.
       - alert: SkeinPeerUnreachable
         expr: |
           max by (job, code, subject) (skein_problem{code="node-down"}
@@ -254,7 +268,7 @@ groups:
             code!~"no-healthy-endpoint|no-quorum|node-down|quorum-at-risk|quota-low|requests-failing|rollout-paused",
             code!~"rollout-reverted|service-certificate-missing|service-certificate-overdue|slow-fsync",
             code!~"spans-dropped|store-calls-failing|store-corrupt|store-diverged|store-full|store-stopped",
-            code!~"task-failed|workers-saturated",
+            code!~"node-crashing|task-failed|workers-saturated",
           }) unless on (job, code, subject) (
             skein_problem{severity="warning", code="node-error"} and on (job) skein_problem{subject="store", code="no-quorum"}
           )

@@ -6,7 +6,7 @@
 """Runs every query in config-examples/monitoring against a real Prometheus that scrapes a mesh as a monitor.
 
 Fails if a query is invalid, if it names a metric, label or label value that the mesh does not export, or if a panel has
-no data. The mesh has some deliberate problems, and then loses its agent and two of its three servers; exactly the
+no data. The mesh has some deliberate problems, and then loses its agent and its three servers; exactly the
 alerts for those must fire.
 """
 
@@ -26,7 +26,7 @@ from harness.checks import Failure, Fatal, until
 from harness.client import request
 from harness.meshes import Mesh, loopback_nodes
 from harness.paths import ROOT
-from harness.prometheus import MONITORING, Prometheus, is_due_to_load
+from harness.prometheus import MONITORING, RULES, Prometheus, is_due_to_load
 from harness.sandbox import Sandbox, sandbox
 from harness.traffic import Traffic
 from harness.upstreams import Handler, Upstream
@@ -248,12 +248,40 @@ def check_the_checks(prometheus: StrictPrometheus) -> None:
             raise Fatal(f"this test does not notice the mistake in {mistake}")
 
 
+def check_all_servers_down(box: Sandbox) -> None:
+    """Runs `promtool test rules`, since no node can report that every server has stopped."""
+    runs, stops = "1x10", "1x2 0x7"
+
+    def case(ups: list[str], *, servers: int, fires: bool, job: str = "skein") -> dict[str, Any]:
+        """The first `servers` targets have exported a metric of the store."""
+        labels = [f'{{job="{job}", instance="n{n}"}}' for n in range(len(ups))]
+        series = [{"series": f"up{it}", "values": up} for it, up in zip(labels, ups, strict=True)]
+        series += [{"series": f"etcd_server_has_leader{it}", "values": "1x2 stale"} for it in labels[:servers]]
+        alert = {"labels": f'{{job="{job}"}}', "value": 1}
+        query = 'count by (job) (ALERTS{alertstate="firing", severity="critical"})'
+        test = {"expr": query, "eval_time": "5m", "exp_samples": [alert] if fires else []}
+        return {"interval": "1m", "input_series": series, "promql_expr_test": [test]}
+
+    tests = [
+        case([stops], servers=0, fires=True),
+        case([stops] * 3, servers=3, fires=True),
+        case([stops, stops, stops, runs], servers=3, fires=True),
+        case([stops, stops, runs, stops], servers=3, fires=False),
+        case(["1x3 0 1x5"], servers=1, fires=False),
+        case([stops] * 3, servers=3, fires=False, job="etcd"),
+    ]
+    file = box.write("alerts-test.yml", json.dumps({"rule_files": [str(RULES)], "tests": tests}))
+    box.run("promtool", "test", "rules", file)
+    print("alerts.yml: one critical alert fires when no server is up")
+
+
 def retry(step: Callable[[], None]) -> None:
     until("Prometheus has the expected data", lambda: step() is None)
 
 
 def run(box: Sandbox) -> None:
     box.run("promtool", "check", "config", MONITORING / "prometheus.yml")
+    check_all_servers_down(box)
     dashboards = sorted(MONITORING.glob("dashboard-*.json"))
     if not dashboards:
         raise Failure("there are no dashboards")
@@ -272,6 +300,7 @@ def run(box: Sandbox) -> None:
         (mesh.agents[0], {"SkeinPeerUnreachable"}),
         (mesh.nodes[2], {"SkeinNodeDown", "SkeinQuorumAtRisk"}),
         (mesh.nodes[1], {"SkeinNoLeader"}),
+        (mesh.nodes[0], {"SkeinAllServersDown"}),
     ):
         node.kill()
         retry(functools.partial(prometheus.expect_alerts, alerts, exactly=False))

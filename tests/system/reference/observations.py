@@ -16,7 +16,7 @@ REFUSING = re.compile(
 # These describe the last minutes, in which the steps have stopped servers and reverted a roll-out on purpose.
 OF_EARLIER_STEPS = {"leader-changes", "store-calls-failing", "rollout-reverted"}
 # These are true of a busy test machine.
-OF_THE_MACHINE = {"slow-fsync", "slow-link", "workers-saturated", "quota-exceeds-memory"}
+OF_THE_MACHINE = {"slow-fsync", "slow-link", "workers-saturated"}
 CLIENT_ERRORS = re.compile(r"\d+ % of the requests end in a client error")
 
 

@@ -14,7 +14,7 @@ use foldhash::fast::RandomState;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use self::body::{CountedRequest, CountedResponse, Handling};
 use crate::service::{Answering, Call, Handler};
@@ -86,6 +86,9 @@ struct Method {
     kind: &'static str,
     started: AtomicU64,
     handled: [AtomicU64; CODES.len()],
+    /// The message that distinguishes an overload from the other uses of `ResourceExhausted`.
+    overload_message: String,
+    overloads: AtomicU64,
     received: Traffic,
     sent: Traffic,
     buckets: [AtomicU64; BUCKETS.len()],
@@ -138,9 +141,11 @@ const SUMMED: [Family; 2] = [
 ];
 
 impl CallMetrics {
-    /// Counters for `methods`, all at zero.
-    pub fn new(methods: impl IntoIterator<Item = MethodInfo>) -> Self {
-        let in_order: Vec<_> = methods.into_iter().map(Method::new).map(Arc::new).collect();
+    /// Counters for `methods`, all at zero. `overload` is the `ResourceExhausted` of a server that
+    /// is too busy. Any other refuses a request that exceeds a limit, which is the client's error.
+    pub fn new(methods: impl IntoIterator<Item = MethodInfo>, overload: &Status) -> Self {
+        let method = |info| Arc::new(Method::new(info, overload));
+        let in_order: Vec<_> = methods.into_iter().map(method).collect();
         let by_path = in_order.iter().map(|method| {
             let path = format!("/{}/{}", method.service, method.name);
             (path, Arc::clone(method))
@@ -151,20 +156,13 @@ impl CallMetrics {
 
     /// The unary calls that have ended, and those of them that failed through no fault of the client.
     pub fn unary_totals(&self) -> (u64, u64) {
-        use Code::{DataLoss, DeadlineExceeded, Internal, ResourceExhausted, Unavailable, Unknown};
-        let failures = [
-            Unknown,
-            DeadlineExceeded,
-            ResourceExhausted,
-            Internal,
-            Unavailable,
-            DataLoss,
-        ];
+        use Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unknown};
+        let failures = [Unknown, DeadlineExceeded, Internal, Unavailable, DataLoss];
         let unary = || self.0.in_order.iter().filter(|it| it.kind == "unary");
         let failed = unary().flat_map(|it| failures.map(|code| load(&it.handled[code as usize])));
         (
             unary().flat_map(|it| &it.handled).map(load).sum(),
-            failed.sum(),
+            failed.chain(unary().map(|it| load(&it.overloads))).sum(),
         )
     }
 
@@ -193,8 +191,9 @@ impl<A: Handler> Handler for Counting<A> {
 }
 
 impl Method {
-    fn new(info: MethodInfo) -> Self {
+    fn new(info: MethodInfo, overload: &Status) -> Self {
         Self {
+            overload_message: overload.message().to_owned(),
             service: info.service,
             name: info.name,
             kind: match (info.client_streams, info.server_streams) {

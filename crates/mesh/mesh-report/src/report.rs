@@ -46,7 +46,7 @@ pub use impact::{
 pub use symptoms::{ErrorKind, FlowErrors, StoreSymptoms, Symptoms};
 pub use timeline::{POINT_INTERVAL, POINTS_MAX, Point, Recorder, WINDOW_MAX, merge_timelines};
 pub use traffic::{LATENCY_BOUNDS_MICROS, Latency, Outcomes, Traffic};
-pub use vitals::{StoreVitals, Vitals};
+pub use vitals::{CRASH_WINDOW, Crashes, StoreVitals, Vitals};
 pub use xds::XdsReport;
 
 use crate::event::Event;

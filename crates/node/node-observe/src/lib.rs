@@ -6,5 +6,6 @@ pub mod checkup;
 pub mod events;
 pub mod rollouts;
 pub mod status;
+pub mod three_voters;
 pub mod views;
 pub mod vitals;

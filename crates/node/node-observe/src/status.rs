@@ -17,3 +17,4 @@ pub mod symptoms;
 mod voters;
 
 pub use self::process::memory_limit;
+pub(crate) use self::process::resident_memory;

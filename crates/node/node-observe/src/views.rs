@@ -11,13 +11,16 @@
 //! | `certificates_part` | What this node reports about its certificates |
 //! | `settings` | The Settings, holders and probes of services, for several views |
 //! | `survey`, `monitor` | The facts from which problems are found, and the task that gathers them regularly |
+//! | `confirmation`, `crashes` | What keeps restarts from beginning and ending problems |
 //! | the others | The views |
 
 mod cache;
 mod certificates;
 mod certificates_part;
 mod config;
+mod confirmation;
 mod context;
+pub mod crashes;
 mod doctor;
 mod document;
 mod errors;

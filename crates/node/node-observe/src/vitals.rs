@@ -3,13 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_report::report::{Report, ReportRequest, StoreVitals, Vitals};
+use mesh_report::report::{CRASH_WINDOW, Crashes, Report, ReportRequest, StoreVitals, Vitals};
 use node_base::state::active_config::ActiveConfig;
+use node_base::state::event_log::now_ms;
 use node_base::state::hold::Hold;
 use node_base::state::store::StoreHandle;
 use node_mesh::reports::ReportPart;
 use proxy_server::WorkerLiveness;
 use tokio::sync::watch;
+
+use crate::status::{memory_limit, resident_memory};
 
 /// The recent syncs are those of the last one or two of these periods.
 const FSYNC_PERIOD: Duration = Duration::from_secs(300);
@@ -24,6 +27,10 @@ pub struct VitalsPart {
     pub store: StoreHandle,
     pub election_timeout: Duration,
     pub is_clean_start: bool,
+    /// The times of the starts that followed no clean stop.
+    pub crashes_ms: Vec<u64>,
+    /// From [`crate::three_voters::track`].
+    pub had_three_voters: watch::Receiver<bool>,
     /// The syncs that are no longer recent, from [`age_fsyncs`].
     pub old_fsyncs: watch::Receiver<Histogram>,
 }
@@ -48,6 +55,8 @@ impl VitalsPart {
         });
         Vitals {
             is_clean_start: self.is_clean_start,
+            crashes: recent_crashes(&self.crashes_ms, now_ms()),
+            had_three_voters: *self.had_three_voters.borrow(),
             stalled_workers: self.workers.stalled(),
             worker_panics: self.workers.panics(),
             pinned,
@@ -57,6 +66,16 @@ impl VitalsPart {
                 && (state.startup().is_some() || state.stop_reason().is_some()),
         }
     }
+}
+
+fn recent_crashes(times_ms: &[u64], now_ms: u64) -> Option<Crashes> {
+    let is_recent = |it: &&u64| Duration::from_millis(now_ms.abs_diff(**it)) < CRASH_WINDOW;
+    let count = times_ms.iter().filter(is_recent).count();
+    (count > 0).then(|| Crashes {
+        count,
+        resident_bytes: resident_memory(),
+        memory_bytes: memory_limit(),
+    })
 }
 
 /// Keeps `old` one to two periods behind the store's histogram, so that a long uptime does not hide
@@ -97,6 +116,15 @@ fn fsyncs_since(mut buckets: Histogram, old: &[(f64, u64)]) -> StoreVitals {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_crash_counts_for_15_minutes() {
+        let count = |now_ms| recent_crashes(&[1_000, 2_000], now_ms).map(|it| it.count);
+        assert_eq!(
+            [900_999, 901_000, 902_000].map(count),
+            [Some(2), Some(1), None]
+        );
+    }
 
     #[test]
     fn the_percentile_covers_only_recent_syncs() {

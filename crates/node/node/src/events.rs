@@ -9,6 +9,7 @@ use node_observe::checkup::{AddressBook, CheckupPart};
 use node_observe::events::{certificates, config, endpoints};
 use node_observe::rollouts::checks::ChecksPart;
 use node_observe::status::events::STARTED;
+use node_observe::three_voters;
 use node_observe::vitals::{self, VitalsPart};
 use tokio::sync::watch;
 
@@ -38,6 +39,9 @@ pub(crate) fn start(
         "fsync sampler",
         vitals::age_fsyncs(node.store_handle(), aged),
     );
+    let (marked, had_three_voters) = watch::channel(false);
+    let marker = three_voters::track(node.info.clone(), node.store_handle(), marked);
+    tasks.spawn("voter marker", marker);
     let reports = node.reporters.local();
     reports.add_part(Arc::new(log()));
     reports.add_part(Arc::new(VitalsPart {
@@ -46,6 +50,8 @@ pub(crate) fn start(
         store: node.store_handle(),
         election_timeout: options.timings.election_min,
         is_clean_start: data_plane.supervisor.is_clean_start(),
+        crashes_ms: data_plane.supervisor.crashes_ms().to_vec(),
+        had_three_voters,
         old_fsyncs,
     }));
     reports.add_part(Arc::new(ChecksPart::new(

@@ -30,6 +30,7 @@ use node_observe::status::load::Load;
 use node_observe::status::problems::OpenProblems;
 use node_observe::status::symptoms::SymptomsPart;
 use node_observe::status::{metadata, metrics};
+use node_observe::views::crashes::ReportedCrashes;
 use node_observe::views::{CertificatesPart, ViewSources, Views};
 use node_proxy::discovery::health::Standing;
 use node_proxy::{acme, tickets};
@@ -347,6 +348,7 @@ impl Node {
             services: self.data_plane.services.catalog.clone(),
             problems,
             symptoms,
+            crashes: ReportedCrashes::default(),
         };
         Views::new(sources, Box::new(move |request| mesh.explanation(request)))
     }

@@ -359,7 +359,7 @@ fn start_status_tasks(node: &Node, status: StatusHandle, load: watch::Sender<Loa
     let log = node.data_plane.events.clone();
     tasks.spawn(
         "peer log",
-        events::log_peers(node.gossip.peers(), log.clone()),
+        events::log_peers(node.gossip.peers(), node.info.started, log.clone()),
     );
     tasks.spawn("election log", async move {
         let statuses = store.opened().await.status_watch();

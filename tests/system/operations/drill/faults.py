@@ -6,6 +6,7 @@ import itertools
 import os
 import resource
 import shutil
+import signal
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +14,7 @@ from pathlib import Path
 from clients import PAUSE_SECONDS, get
 from harness.certificates import make_certificate
 from harness.checks import TIMEOUT_SECONDS, until
+from harness.memory import with_memory
 from harness.nodes import Node
 from harness.traffic import Traffic
 from testbed import QUOTA_BYTES, Backend, Resolver, Testbed
@@ -204,13 +206,30 @@ def crashed(*nodes: Node) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def with_quota(bed: Testbed, server: Node, quota: str) -> Iterator[None]:
-    def restart(flags: list[object]) -> None:
+def crash_loop(node: Node) -> Iterator[None]:
+    """Kills the node five times. The repair deletes its record of them, instead of waiting 15 minutes."""
+    record = node.data_dir / "config-probation.json"
+    # Otherwise the crashes would also quarantine the config.
+    until("the config has passed its probation", lambda: '"on_probation":null' in record.read_text(), 150)
+    for _ in range(5):
+        node.restart(signal.SIGKILL)
+    yield
+    node.stop()
+    record.unlink()
+    node.start().wait_until_ready()
+
+
+@contextlib.contextmanager
+def outgrown_memory(bed: Testbed, server: Node) -> Iterator[None]:
+    """Gives the server only as much memory as the quota, and fills half of that."""
+
+    def restart(program: object) -> None:
         bed.wait_until_can_stop(server)
-        server.flags = flags
+        server.program = program
         server.restart()
 
-    original = server.flags
-    restart([f"--quota={quota}" if str(it).startswith("--quota=") else it for it in original])
-    yield
+    original = server.program
+    restart(with_memory(server.host, QUOTA_BYTES))
+    with filled_store(bed, 50):
+        yield
     restart(original)

@@ -163,6 +163,15 @@ def full_store(bed: Testbed) -> Batch:
     return Batch("a full store and a lost agent", incidents, bed.mesh.servers)
 
 
+def little_memory(bed: Testbed) -> Batch:
+    incidents = [
+        Incident("the store outgrows the memory", "quota-exceeds-memory", "n2", faults.outgrown_memory(bed, bed.n2)),
+        Incident("a server keeps crashing", "node-crashing", "n2", faults.crash_loop(bed.n2)),
+        Incident("an agent keeps crashing", "node-crashing", "a1", faults.crash_loop(bed.a1), agent=bed.a1),
+    ]
+    return Batch("too little memory", incidents, bed.mesh.servers)
+
+
 def hung_voter(bed: Testbed) -> Batch:
     incidents = [
         Incident("a voter's disk hangs", "voter-unhealthy", "n3", faults.hung_disk(bed)),
@@ -173,9 +182,6 @@ def hung_voter(bed: Testbed) -> Batch:
 
 def lost_server(bed: Testbed) -> Batch:
     incidents = [
-        Incident(
-            "the quota exceeds the memory", "quota-exceeds-memory", "n2", faults.with_quota(bed, bed.n2, "1024GiB")
-        ),
         Incident("a server crashes", "node-down", "n3", faults.crashed(bed.n3)),
         Incident("two live voters remain", "quorum-at-risk", "store"),
     ]

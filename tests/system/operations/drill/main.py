@@ -53,6 +53,7 @@ class Drill:
         with self.judge.during(incidents.taken_port(self.bed)):
             self.check_machines(start)
             self.check_full_store()
+            self.check_memory()
             self.check_quorum()
             self.check_slow_alert(start)
         with self.judge.expecting("no alert remains"):
@@ -64,7 +65,12 @@ class Drill:
         self.bed.create_recovery_key()
         if part == "machines":
             return self.check_machines(time.monotonic())
-        {"routine": self.check_routine_work, "store": self.check_full_store, "quorum": self.check_quorum}[part]()
+        {
+            "routine": self.check_routine_work,
+            "store": self.check_full_store,
+            "memory": self.check_memory,
+            "quorum": self.check_quorum,
+        }[part]()
 
     def check_applications(self) -> None:
         bed, judge = self.bed, self.judge
@@ -128,6 +134,9 @@ class Drill:
                 logs = "".join(server.process.log()[offset:] for server, offset in offsets.items())
                 check(re.search("store-full|store is full|space exceeded|NOSPACE", logs), "no server's log has it")
 
+    def check_memory(self) -> None:
+        self.judge.run(incidents.little_memory(self.bed))
+
     def check_quorum(self) -> None:
         for batch in (incidents.hung_voter, incidents.lost_server, incidents.lost_quorum):
             self.judge.run(batch(self.bed))
@@ -162,7 +171,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rules", type=Path, default=RULES, help="the alert rules; default: those of the examples")
     parser.add_argument("--patience", type=float, default=150, help="seconds until a problem must show, or clear")
-    parser.add_argument("--only", choices=("applications", "routine", "machines", "store", "quorum"), help="one part")
+    parts = "applications", "routine", "machines", "store", "memory", "quorum"
+    parser.add_argument("--only", choices=parts, help="one part")
     options = parser.parse_args()
     with sandbox(isolated=True) as box:
         bed = Testbed(box)

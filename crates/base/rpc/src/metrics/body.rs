@@ -35,6 +35,24 @@ impl Handling {
             code: Code::Cancelled,
         }
     }
+
+    /// Records `code`, which is that of the status in `headers`.
+    fn end(&mut self, code: Code, headers: &HeaderMap) {
+        self.code = code;
+        if code == Code::ResourceExhausted
+            && let Some(status) = Status::from_header_map(headers)
+        {
+            self.fail(&status);
+        }
+    }
+
+    fn fail(&mut self, status: &Status) {
+        self.code = status.code();
+        if self.code == Code::ResourceExhausted && status.message() == self.method.overload_message
+        {
+            self.method.overloads.fetch_add(1, Ordering::Relaxed);
+        }
+    }
 }
 
 impl Drop for Handling {
@@ -106,7 +124,7 @@ pub(super) struct CountedResponse {
 impl CountedResponse {
     pub(super) fn wrap(response: Response<Body>, mut handling: Handling) -> Response<Body> {
         if let Some(code) = code_in(response.headers()) {
-            handling.code = code;
+            handling.end(code, response.headers());
             return response;
         }
         response.map(|body| {
@@ -132,10 +150,10 @@ impl http_body::Body for CountedResponse {
                 if let Some(data) = frame.data_ref() {
                     handling.method.sent.count(&mut this.message, data);
                 } else if let Some(trailers) = frame.trailers_ref() {
-                    handling.code = code_in(trailers).unwrap_or(Code::Unknown);
+                    handling.end(code_in(trailers).unwrap_or(Code::Unknown), trailers);
                 }
             }
-            Some(Err(status)) => handling.code = status.code(),
+            Some(Err(status)) => handling.fail(status),
             None => {}
         }
         Poll::Ready(frame)
@@ -147,5 +165,31 @@ impl http_body::Body for CountedResponse {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics::{CallMetrics, MethodInfo};
+
+    #[test]
+    fn an_overload_is_a_failure_and_a_refusal_at_a_limit_is_not() {
+        let busy = Status::resource_exhausted("server: too busy");
+        let put = MethodInfo {
+            service: "KV".to_owned(),
+            name: "Put".to_owned(),
+            client_streams: false,
+            server_streams: false,
+        };
+        let metrics = CallMetrics::new([put], &busy);
+        let respond = |status: Status| {
+            let handling = Handling::start(Arc::clone(&metrics.0.in_order[0]));
+            drop(CountedResponse::wrap(status.into_http(), handling));
+            metrics.unary_totals()
+        };
+        assert_eq!(respond(Status::resource_exhausted("no space")), (1, 0));
+        assert_eq!(respond(busy.clone()), (2, 1));
+        assert_eq!(respond(Status::unavailable("no leader")), (3, 2));
     }
 }

@@ -198,6 +198,8 @@ fn problem(code: Code, subject: &str, found: &[&Found], facts: &Facts) -> Option
         .filter(|it| (since_ms.checked_sub(it.time_ms)).is_some_and(|delay| delay <= SUSPECTED_MS));
     let change = changes
         .find(|it| (it.changes.iter()).any(|it| is_related(&resource_subject(&it.resource))));
+    // A command that runs on a machine needs a node's name.
+    let server = (worst.finding.node.as_deref()).filter(|_| subject == "store");
     Some(Problem {
         code: code.as_str().to_owned(),
         severity: worst.severity(),
@@ -207,7 +209,7 @@ fn problem(code: Code, subject: &str, found: &[&Found], facts: &Facts) -> Option
         cause: cause.clone(),
         message,
         remedy: worst.finding.remedy.clone().unwrap_or_default(),
-        command: code.command(subject),
+        command: code.command(server.unwrap_or(subject)),
         change: change.map(|it| Change {
             version: it.version,
             time_ms: it.time_ms,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::problem::Key;
-use crate::report::{Checkup, StoreVitals, Symptoms, Vitals};
+use crate::report::{Checkup, Crashes, StoreVitals, Symptoms, Vitals};
 use crate::view::{
     CertificateRow, RolloutView, ServiceInstances, ServiceSettings, VersionSummary, Xds,
 };
@@ -40,6 +40,8 @@ pub struct Facts {
     pub outdated_defaults: Option<String>,
     /// The share of the store's quota that is used.
     pub quota_percent: u64,
+    /// The size of the store in memory, with its history.
+    pub store_bytes: u64,
     /// Every node.
     pub nodes: Vec<NodeFacts>,
     /// Every certificate.
@@ -102,6 +104,8 @@ pub struct NodeFacts {
     pub is_unseen: bool,
     /// Why it does not count as a voter although it runs.
     pub voter_problem: Option<String>,
+    /// Its recent crashes, by its last report if it has just crashed again.
+    pub crashes: Option<Crashes>,
     /// The results of its own tests.
     pub checkup: Option<Checkup>,
     /// Whether it lags behind the config.

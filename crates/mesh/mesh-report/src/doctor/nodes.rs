@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::check::{Check, failure_if};
 use super::facts::{Facts, NodeFacts, NodeRole};
 use crate::problem::Code;
-use crate::report::{ErrorKind, Symptoms};
+use crate::report::{CRASH_WINDOW, Crashes, ErrorKind, Symptoms};
 use crate::view::Outcome;
 
 /// A clock offset that makes logs and events misleading.
@@ -14,10 +14,13 @@ const CLOCK_WARNING_MS: u64 = 1_000;
 const CLOCK_FAILURE_MS: u64 = 30_000;
 /// The share of its workers' time, and of its open files, that a node may use.
 const USAGE_PERCENT_MAX: u64 = 80;
+/// The restarts without a clean stop, within [`CRASH_WINDOW`], that are a problem.
+const CRASHES_MIN: usize = 5;
 
 pub(super) fn check(facts: &Facts) -> Check {
     let mut check = Check::new("nodes");
     for node in &facts.nodes {
+        add_crashes(&mut check, node);
         if node.is_down {
             // A removal is a write.
             let remedy = if facts.has_quorum {
@@ -82,6 +85,28 @@ pub(super) fn check(facts: &Facts) -> Check {
         }
     }
     check.finish(format!("{0} of {0} are up", facts.nodes.len()))
+}
+
+fn add_crashes(check: &mut Check, node: &NodeFacts) {
+    let Some(Crashes {
+        count: count @ CRASHES_MIN..,
+        resident_bytes,
+        memory_bytes,
+    }) = node.crashes
+    else {
+        return;
+    };
+    let minutes = CRASH_WINDOW.as_secs() / 60;
+    let memory = resident_bytes.zip(memory_bytes).map(|(used, limit)| {
+        let (used, limit) = (used >> 20, limit >> 20);
+        format!(", and uses {used} MiB of its {limit} MiB of memory")
+    });
+    let message = format!(
+        "has restarted {count} times in {minutes} minutes without a clean stop{}",
+        memory.unwrap_or_default()
+    );
+    let remedy = "look for the cause in its log; if it ran out of memory, give it more";
+    check.warn(Code::NodeCrashing, node, message, remedy);
 }
 
 fn add_error(check: &mut Check, node: &NodeFacts, error: String) {

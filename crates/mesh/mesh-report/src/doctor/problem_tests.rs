@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::tests::healthy;
 use super::*;
 use crate::problem::{Code, OTHER_SUBJECTS, Severity};
-use crate::report::{Availability, FlowErrors, StoreSymptoms, Symptoms};
+use crate::report::{Availability, Crashes, FlowErrors, StoreSymptoms, Symptoms, Vitals};
 use crate::view::{Outcome, ResourceChange, VersionSummary};
 
 /// Traffic from the virtual host `shop`. `counts` are requests and errors, newest first.
@@ -171,23 +171,90 @@ fn the_subjects_of_a_code_are_bounded_and_a_shell_gets_no_odd_name() {
     assert_eq!(problems[0].command, "skein endpoints NAME");
 }
 
+fn with_store_on_n2(store: StoreSymptoms) -> Facts {
+    let mut facts = healthy();
+    facts.nodes[1].symptoms = Some(Symptoms {
+        store: Some(store),
+        ..Symptoms::default()
+    });
+    facts
+}
+
+fn worst_outcome(facts: &Facts) -> Option<Outcome> {
+    examine(facts).findings.iter().map(|it| it.outcome).max()
+}
+
 #[test]
-fn the_quota_must_fit_the_memory_twice() {
-    let found = |memory_bytes| {
-        let store = StoreSymptoms {
-            quota_bytes: 1 << 30,
-            memory_bytes,
+fn memory_is_a_problem_once_the_store_nears_half_of_it_and_may_grow_beyond() {
+    let found = |store_mib: u64, memory_mib: Option<u64>| {
+        let mut facts = with_store_on_n2(StoreSymptoms {
+            quota_bytes: 2 << 30,
+            memory_bytes: memory_mib.map(|it| it << 20),
             ..StoreSymptoms::default()
-        };
-        let mut facts = healthy();
-        facts.nodes[1].symptoms = Some(Symptoms {
-            store: Some(store),
-            ..Symptoms::default()
         });
+        facts.store_bytes = store_mib << 20;
         listed(&facts)
     };
-    assert_eq!(found(Some(3 << 29)), ["quota-exceeds-memory n2"]);
-    assert_eq!([found(Some(2 << 30)), found(None)].concat(), [""; 0]);
+    for (store, memory) in [(0, 1_960), (780, 1_960), (1_500, 3_919), (2_048, 4_096)] {
+        assert_eq!(found(store, Some(memory)), [""; 0], "{store} of {memory}");
+    }
+    for (store, memory) in [(790, 1_960), (1_600, 3_919)] {
+        assert_eq!(found(store, Some(memory)), ["quota-exceeds-memory n2"]);
+    }
+    assert_eq!(found(2_048, None), [""; 0]);
+}
+
+#[test]
+fn the_command_for_failing_store_calls_names_the_server() {
+    let facts = with_store_on_n2(StoreSymptoms {
+        calls: 10,
+        failed_calls: 10,
+        ..StoreSymptoms::default()
+    });
+    assert_eq!(listed(&facts), ["store-calls-failing store"]);
+    assert!(examine(&facts).problems[0].command.ends_with("# on n2"));
+}
+
+#[test]
+fn five_crashes_are_a_problem_even_while_the_node_is_down_again() {
+    let crashed = |count| {
+        let mut facts = healthy();
+        facts.nodes[1].crashes = Some(Crashes {
+            count,
+            resident_bytes: Some(900 << 20),
+            memory_bytes: Some(1 << 30),
+        });
+        facts
+    };
+    assert_eq!(listed(&crashed(4)), [""; 0]);
+    let mut facts = crashed(5);
+    assert_eq!(
+        examine(&facts).problems[0].message,
+        "node n2: has restarted 5 times in 15 minutes without a clean stop, and uses 900 MiB of \
+         its 1024 MiB of memory"
+    );
+    assert_eq!(worst_outcome(&facts), Some(Outcome::Warning));
+    facts.nodes[1].is_down = true;
+    assert_eq!(listed(&facts), ["node-down n2", "node-crashing n2"]);
+}
+
+#[test]
+fn two_voters_are_an_error_only_after_three_and_the_doctor_only_warns() {
+    let mut facts = healthy();
+    facts.nodes.pop();
+    (facts.voters, facts.failure_tolerance) = (2, 0);
+    assert_eq!(listed(&facts), [""; 0]);
+    let probe = facts.nodes[1].probe.as_mut().unwrap();
+    probe.vitals.had_three_voters = true;
+    assert_eq!(listed(&facts), ["quorum-at-risk store"]);
+    assert_eq!(examine(&facts).problems[0].severity, Severity::Error);
+    assert_eq!(worst_outcome(&facts), Some(Outcome::Warning));
+}
+
+#[test]
+fn the_vitals_of_other_releases_are_readable() {
+    let vitals = serde_json::from_str::<Vitals>(r#"{"stalled_workers":0,"later":{}}"#);
+    assert_eq!(vitals.unwrap(), Vitals::default());
 }
 
 #[test]

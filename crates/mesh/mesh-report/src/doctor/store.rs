@@ -14,7 +14,9 @@ const FSYNC_PROBLEM_MS: u64 = 512;
 const FSYNC_SAMPLES_MIN: u64 = 100;
 const SINGLE_FSYNC_WARNING_MS: u64 = 128;
 /// A server holds a second copy of the store while it recovers.
-const MEMORY_PER_QUOTA: u64 = 2;
+const MEMORY_PER_STORE: u64 = 2;
+/// The share of the largest store that fits a server's memory, from which that is a problem.
+const MEMORY_WARNING_PERCENT: u64 = 80;
 /// More leader changes in 15 minutes than a restart of every server causes.
 const LEADER_CHANGES_MIN: u64 = 5;
 const MISSED_CHECKS_MIN: u64 = 3;
@@ -36,17 +38,7 @@ pub(super) fn quorum(facts: &Facts) -> Check {
         let remedy = loss.remedy();
         check.add(Code::NoQuorum, Outcome::Failure, None, message, remedy);
     } else if tolerance == 0 {
-        let message = "no failures left: the loss of one more voter stops writes".to_owned();
-        let remedy = "repair the voters that are unhealthy or down";
-        match voters {
-            0..3 => check.advise(
-                Outcome::Warning,
-                None,
-                message,
-                "run three or five servers in production",
-            ),
-            _ => check.add(Code::QuorumAtRisk, Outcome::Failure, None, message, remedy),
-        };
+        add_no_tolerance(&mut check, facts);
     }
     for node in facts.live_nodes() {
         if let Some(problem) = &node.voter_problem {
@@ -86,6 +78,35 @@ pub(super) fn quorum(facts: &Facts) -> Check {
     check.finish(format!("{tolerance} of {voters} voters may fail"))
 }
 
+fn add_no_tolerance(check: &mut Check, facts: &Facts) {
+    let message = "no failures left: the loss of one more voter stops writes".to_owned();
+    if facts.voters >= 3 {
+        let remedy = "repair the voters that are unhealthy or down";
+        check.add(Code::QuorumAtRisk, Outcome::Failure, None, message, remedy);
+    } else if facts.voters == 2 && has_shrunk(facts) {
+        let message = "the mesh has shrunk to two voters: the loss of either stops writes";
+        let remedy = "add a server; to keep only two, delete the file `three-voters` in both data \
+                      directories";
+        // Scripts rely on the doctor's exit code, which is 0 for two healthy voters.
+        let outcome = Outcome::Warning;
+        check.add(
+            Code::QuorumAtRisk,
+            outcome,
+            None,
+            message.to_owned(),
+            remedy,
+        );
+    } else {
+        let remedy = "run three or five servers in production";
+        check.advise(Outcome::Warning, None, message, remedy);
+    }
+}
+
+fn has_shrunk(facts: &Facts) -> bool {
+    (facts.probes())
+        .any(|(node, probe)| node.role == NodeRole::Voter && probe.vitals.had_three_voters)
+}
+
 /// Yields nothing without a problem.
 pub(super) fn servers(facts: &Facts) -> Check {
     let mut check = Check::new("store");
@@ -95,13 +116,20 @@ pub(super) fn servers(facts: &Facts) -> Check {
             .filter_map(|(node, it)| Some((node, it.store?)))
     };
     for (node, store) in stores() {
-        let needed = store.quota_bytes.saturating_mul(MEMORY_PER_QUOTA);
-        if let Some(memory) = store.memory_bytes.filter(|it| *it < needed) {
-            let (quota, needed, memory) = (store.quota_bytes >> 20, needed >> 20, memory >> 20);
+        let is_outgrown = |memory: &u64| {
+            let fitting = memory / MEMORY_PER_STORE;
+            fitting < store.quota_bytes
+                && facts.store_bytes >= fitting / 100 * MEMORY_WARNING_PERCENT
+        };
+        if let Some(memory) = store.memory_bytes.filter(is_outgrown) {
+            let (size, quota) = (facts.store_bytes >> 20, store.quota_bytes >> 20);
             let message = format!(
-                "its quota of {quota} MiB needs {needed} MiB of memory, and it has {memory} MiB"
+                "the store holds {size} MiB and may grow to {quota} MiB, but its {} MiB of memory \
+                 are enough for only {} MiB",
+                memory >> 20,
+                (memory / MEMORY_PER_STORE) >> 20
             );
-            let remedy = "lower --quota on every server, or give this one more memory";
+            let remedy = "give it more memory, or delete keys and lower --quota on every server";
             check.warn(Code::QuotaExceedsMemory, node, message, remedy);
         }
         if store.repairs > 0 {

@@ -49,6 +49,7 @@ codes! {
     SlowFsync = "slow-fsync", "skein status";
     SlowLink = "slow-link", "skein status";
     NodeDown = "node-down", "skein events --node {name}";
+    NodeCrashing = "node-crashing", LOG;
     NodeUnseen = "node-unseen", "skein status";
     NodeUnexamined = "node-unexamined", "skein status";
     NodeError = "node-error", LOG;
@@ -125,6 +126,7 @@ impl Code {
             Self::NoHealthyEndpoint
                 | Self::RequestsFailing
                 | Self::FiltersFailing
+                | Self::QuorumAtRisk
                 | Self::StoreStopped
                 | Self::StoreCorrupt
                 | Self::StoreDiverged

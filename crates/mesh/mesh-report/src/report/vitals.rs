@@ -1,7 +1,12 @@
 //! The state of a node's process, workers and disk.
 
+use std::time::Duration;
+
 use model::ConfigRevision;
 use serde::{Deserialize, Serialize};
+
+/// For how long a restart without a clean stop counts.
+pub const CRASH_WINDOW: Duration = Duration::from_secs(15 * 60);
 
 /// The signs of a node's own health.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -9,6 +14,11 @@ use serde::{Deserialize, Serialize};
 pub struct Vitals {
     /// Whether the previous process shut down cleanly, or there was none.
     pub is_clean_start: bool,
+    /// `None` without a recent crash. 0.5 does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub crashes: Option<Crashes>,
+    /// Whether this server has seen three voters since it last saw one. 0.5 does not report it.
+    pub had_three_voters: bool,
     /// The workers that have crashed, or made no progress for three seconds.
     pub stalled_workers: usize,
     /// The panics on worker threads since the process started.
@@ -22,6 +32,18 @@ pub struct Vitals {
     /// Set while its store is open, but has stopped or has not caught up with a leader since the
     /// process started. 0.5 does not report it.
     pub is_out_of_raft: bool,
+}
+
+/// A node's recent restarts without a clean stop, and its memory, which is their usual cause.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Crashes {
+    /// Their number within [`CRASH_WINDOW`].
+    pub count: usize,
+    /// The memory that the current process uses.
+    pub resident_bytes: Option<u64>,
+    /// The memory of its machine or its cgroup, whichever is less.
+    pub memory_bytes: Option<u64>,
 }
 
 /// The timing of a store member.

@@ -4,8 +4,10 @@
 
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use mesh_report::event::Event;
+use mesh_report::report::CRASH_WINDOW;
 use model::{ConfigRevision, MeshId};
 use node_base::last_known_good::file::{self, LoadError};
 use node_base::state::hold::{Failure, Quarantine};
@@ -23,6 +25,8 @@ pub(super) const DEATHS_WITHOUT_FALLBACK_MAX: u32 = 5;
 /// More than the configs on disk, so that none of those is forgotten.
 const VERSIONS_MAX: usize = 32;
 const EVENTS_MAX: usize = 8;
+/// More than a crash every second leaves within `CRASH_WINDOW`.
+const CRASHES_MAX: usize = 1_000;
 
 /// The versions of one mesh that are unproven or quarantined.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +41,9 @@ pub(super) struct Ledger {
     /// The consecutive processes that lost a worker outside a probation.
     #[serde(default)]
     pub(super) worker_restarts: u32,
+    /// When the recent processes started whose predecessors were not asked to stop, oldest first.
+    #[serde(default)]
+    pub(super) crashes_ms: Vec<u64>,
     /// Oldest first.
     versions: Vec<Entry>,
     /// The last failures, oldest first. The restart that follows one would otherwise erase it from
@@ -66,6 +73,19 @@ impl Ledger {
     pub(super) fn save(&self, data_dir: &Path) -> io::Result<()> {
         let (bytes, _) = file::framed(HEADER, &serde_json::to_vec(self)?);
         atomic_file::replace_unsynced(&data_dir.join(FILE), &bytes)
+    }
+
+    /// Records the start of a process.
+    pub(super) fn start(&mut self, now_ms: u64) {
+        // The clock may have been set back.
+        let age = |time_ms| now_ms.checked_sub(time_ms).map(Duration::from_millis);
+        (self.crashes_ms).retain(|it| age(*it).is_some_and(|age| age < CRASH_WINDOW));
+        if self.is_running {
+            let excess = (self.crashes_ms.len() + 1).saturating_sub(CRASHES_MAX);
+            self.crashes_ms.drain(..excess);
+            self.crashes_ms.push(now_ms);
+        }
+        (self.is_running, self.on_probation) = (true, None);
     }
 
     /// Puts a revision on probation that is new to this node. If it only repeats the content of a
@@ -218,6 +238,21 @@ mod tests {
         ledger.begin(MESH, ConfigRevision(2), 1);
         ledger.pass();
         assert_eq!(ledger.quarantines(), []);
+    }
+
+    #[test]
+    fn only_recent_starts_without_a_stop_are_crashes() {
+        let mut ledger = Ledger::default();
+        for now_ms in [1_000, 2_000, 3_000] {
+            ledger.start(now_ms);
+        }
+        ledger.is_running = false;
+        ledger.start(4_000);
+        assert_eq!(ledger.crashes_ms, [2_000, 3_000]);
+        ledger.start(902_000);
+        assert_eq!(ledger.crashes_ms, [3_000, 902_000]);
+        ledger.start(5_000);
+        assert_eq!(ledger.crashes_ms, [3_000, 5_000]);
     }
 
     #[test]

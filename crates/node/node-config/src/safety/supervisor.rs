@@ -30,6 +30,8 @@ pub struct ConfigSupervisor {
     name: NodeName,
     events: EventLog,
     is_clean_start: bool,
+    /// A copy of the ledger's, whose lock is held during writes.
+    crashes_ms: Vec<u64>,
     state: Mutex<State>,
     restrictions: watch::Sender<Restrictions>,
 }
@@ -62,11 +64,12 @@ impl ConfigSupervisor {
         let interrupted = ledger
             .on_probation
             .filter(|_| !pin::is_retry_requested(data_dir));
-        let supervisor = Self {
+        let mut supervisor = Self {
             data_dir: data_dir.to_owned(),
             name,
             events,
             is_clean_start: !ledger.is_running,
+            crashes_ms: Vec::new(),
             restrictions: watch::Sender::new(Restrictions {
                 pin: None,
                 mesh_id: ledger.mesh_id,
@@ -89,9 +92,8 @@ impl ConfigSupervisor {
             };
             supervisor.count_failure(Failure::ProcessDied, failures_max);
         }
-        supervisor.update(&mut supervisor.lock(), |ledger| {
-            (ledger.is_running, ledger.on_probation) = (true, None);
-        });
+        supervisor.update(&mut supervisor.lock(), |ledger| ledger.start(now_ms()));
+        supervisor.crashes_ms = supervisor.state.get_mut().ledger.crashes_ms.clone();
         supervisor.read_instructions();
         supervisor
     }
@@ -103,6 +105,11 @@ impl ConfigSupervisor {
     /// Whether the previous process shut down cleanly, or there was none.
     pub fn is_clean_start(&self) -> bool {
         self.is_clean_start
+    }
+
+    /// The times of the recent starts that followed no clean stop, including this one.
+    pub fn crashes_ms(&self) -> &[u64] {
+        &self.crashes_ms
     }
 
     pub fn restrictions(&self) -> watch::Receiver<Restrictions> {

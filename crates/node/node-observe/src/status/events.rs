@@ -2,14 +2,14 @@
 //! service manager's status line.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use lifecycle::supervisor;
 use mesh_gossip::{Liveness, Peers};
 use mesh_report::event::{self, EventKind};
 use mesh_report::view::Severity;
 use model::{NodeId, NodeName};
-use node_base::state::event_log::EventLog;
+use node_base::state::event_log::{EventLog, now_ms};
 use store_raft::RaftStatus;
 use tokio::sync::watch;
 
@@ -19,29 +19,44 @@ use crate::status::voters;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A peer that this node sees for the first time within this long of its own start is not new.
 const DISCOVERY_TIME: Duration = Duration::from_secs(10);
+/// A leader that stops cleanly has a successor within this time. Only a longer loss of the quorum
+/// is an event.
+const HANDOVER_TIME: Duration = Duration::from_secs(1);
 /// The message of the event that both a node and its peers record when it starts.
 pub const STARTED: &str = "started";
 
-/// Logs each peer that comes up, goes down or leaves.
-pub async fn log_peers(mut peers: watch::Receiver<std::sync::Arc<Peers>>, events: EventLog) {
-    let started = Instant::now();
-    let mut known: BTreeMap<NodeId, (Liveness, u64)> = BTreeMap::new();
+/// Logs each peer that comes up, goes down or leaves. `started` is when this node started.
+pub async fn log_peers(
+    mut peers: watch::Receiver<std::sync::Arc<Peers>>,
+    started: SystemTime,
+    events: EventLog,
+) {
+    let discovery_end = Instant::now() + DISCOVERY_TIME;
+    let mut known: BTreeMap<NodeId, Sighting> = BTreeMap::new();
     loop {
         let current = peers.borrow_and_update().clone();
         known.retain(|id, _| current.peer(*id).is_some());
         for peer in current.iter().filter(|peer| !peer.foreign) {
             let (name, id) = (&peer.metadata.identity.name, peer.metadata.identity.node_id);
-            let state = (peer.liveness, peer.generation);
-            let before = known.insert(id, state);
-            if before == Some(state) {
+            let (before, liveness) = (known.get(&id).copied(), peer.liveness);
+            if before.is_some_and(|it| (it.liveness, it.generation) == (liveness, peer.generation))
+            {
                 continue;
             }
-            if before.is_some() || started.elapsed() > DISCOVERY_TIME {
-                let is_same_process = before.is_some_and(|it| it.1 == peer.generation);
-                events.record(peer_event(name, peer.liveness, is_same_process));
+            let mut seen = Sighting {
+                liveness,
+                generation: peer.generation,
+                is_news: false,
+            };
+            seen.is_news = seen.is_news_after(before, started)
+                && (before.is_some() || Instant::now() > discovery_end);
+            known.insert(id, seen);
+            if seen.is_news {
+                let is_same_process = before.is_some_and(|it| it.generation == peer.generation);
+                events.record(peer_event(name, liveness, is_same_process));
             }
-            match (before, peer.liveness) {
-                (Some((Liveness::Alive, _)), Liveness::Alive) => {
+            match (before.map(|it| it.liveness), liveness) {
+                (Some(Liveness::Alive), Liveness::Alive) if seen.is_news => {
                     tracing::info!(peer = %name, %id, "peer restarted");
                 }
                 (_, Liveness::Alive) => tracing::info!(peer = %name, %id, "peer is up"),
@@ -51,6 +66,30 @@ pub async fn log_peers(mut peers: watch::Receiver<std::sync::Arc<Peers>>, events
         }
         if peers.changed().await.is_err() {
             return std::future::pending().await;
+        }
+    }
+}
+
+/// What gossip has shown of a peer.
+#[derive(Clone, Copy)]
+struct Sighting {
+    liveness: Liveness,
+    /// When its process started, in microseconds since the Unix epoch.
+    generation: u64,
+    /// Whether it was recorded as an event.
+    is_news: bool,
+}
+
+impl Sighting {
+    /// Whether the change happened after this node `started`. Gossip also brings a node that has
+    /// just started the earlier states of its peers, and those of their earlier processes.
+    fn is_news_after(self, before: Option<Self>, started: SystemTime) -> bool {
+        match before.filter(|it| it.generation == self.generation) {
+            Some(before) => before.is_news || before.liveness == Liveness::Alive,
+            None => {
+                let own = started.duration_since(UNIX_EPOCH).unwrap_or_default();
+                Duration::from_micros(self.generation) >= own
+            }
         }
     }
 }
@@ -72,14 +111,27 @@ pub async fn log_raft(statuses: watch::Receiver<RaftStatus>, events: EventLog) {
 }
 
 async fn log_elections(mut statuses: watch::Receiver<RaftStatus>, events: EventLog) {
-    let mut history = History::default();
+    let (mut history, mut is_handover) = (History::default(), false);
     loop {
         let status = statuses.borrow_and_update().clone();
         let knew_members = history.members != Default::default();
         for event in history.advance(&status) {
             event.log();
-            if knew_members || !matches!(event, Event::Members { .. }) {
-                events.record(event.for_timeline());
+            let entry = event.for_timeline().at(now_ms());
+            let is_news = match event {
+                Event::Members { .. } => knew_members,
+                Event::Elected { .. } => true,
+                Event::QuorumLost { .. } => {
+                    let mut later = statuses.clone();
+                    let has_leader = later.wait_for(|it| it.quorum && it.leader.is_some());
+                    let waited = tokio::time::timeout(HANDOVER_TIME, has_leader).await;
+                    is_handover = waited.is_ok();
+                    !is_handover
+                }
+                Event::QuorumRegained { .. } => !is_handover,
+            };
+            if is_news {
+                events.record(entry);
             }
         }
         if statuses.changed().await.is_err() {
@@ -222,6 +274,29 @@ mod tests {
             voters: [1, 2, 3].map(member).into(),
             ..RaftStatus::not_open(NodeId(1), None)
         }
+    }
+
+    #[test]
+    fn what_precedes_the_start_of_this_node_is_no_event() {
+        use Liveness::{Alive, Down, Left};
+        let started = UNIX_EPOCH + Duration::from_micros(100);
+        let news = |states: [(Liveness, u64); 4]| {
+            let mut before = None;
+            states.map(|(liveness, generation)| {
+                let mut seen = Sighting {
+                    liveness,
+                    generation,
+                    is_news: false,
+                };
+                seen.is_news = seen.is_news_after(before, started);
+                before = Some(seen);
+                seen.is_news
+            })
+        };
+        let restarts = [(Left, 10), (Alive, 90), (Left, 90), (Alive, 110)];
+        assert_eq!(news(restarts), [false, false, true, true]);
+        let outages = [(Down, 90), (Alive, 90), (Down, 90), (Alive, 90)];
+        assert_eq!(news(outages), [false, false, true, true]);
     }
 
     #[test]

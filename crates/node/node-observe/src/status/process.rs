@@ -73,6 +73,11 @@ fn memory() -> Option<[u64; 2]> {
     Some([next()?, next()?])
 }
 
+/// The memory that the process uses, in bytes.
+pub(crate) fn resident_memory() -> Option<u64> {
+    memory().map(|[_, resident]| resident)
+}
+
 fn open_descriptors() -> Option<u64> {
     // Do not count the descriptor that reads the directory.
     Some(

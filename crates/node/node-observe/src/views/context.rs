@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use crate::status::handle::{MeshHealth, StatusHandle};
 use crate::status::problems::OpenProblems;
 use crate::status::symptoms::SymptomsPart;
+use crate::views::crashes::ReportedCrashes;
 
 /// How often a view is worth querying, unless the size of the mesh makes that too expensive.
 pub(super) const REFRESH: Duration = Duration::from_secs(2);
@@ -35,6 +36,7 @@ pub struct ViewSources {
     pub services: Catalog,
     pub problems: OpenProblems,
     pub symptoms: Arc<SymptomsPart>,
+    pub crashes: ReportedCrashes,
 }
 
 /// The local state that one view is built from.

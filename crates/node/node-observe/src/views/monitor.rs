@@ -14,6 +14,7 @@ use model::ConfigRevision;
 use node_base::blocking;
 use node_base::state::event_log::EventLog;
 
+use crate::views::confirmation;
 use crate::views::context::{Context, ViewSources};
 use crate::views::survey::{self, Measurements, fetch_checkups, fetch_vitals};
 
@@ -44,7 +45,9 @@ pub(super) async fn run(sources: Arc<ViewSources>, events: EventLog) {
         until_dial: SURVEYS_PER_DIAL,
         ..Monitor::default()
     };
+    let mut is_repeated = false;
     loop {
+        let started = tokio::time::Instant::now();
         let (reporters, shared) = (sources.reporters.including_unseen(), Arc::clone(&sources));
         let context = Arc::new(blocking::run(move || Context::new(&shared)).await);
         // `doctor` may have found the blocked port, and only a dial shows that it has opened.
@@ -65,6 +68,12 @@ pub(super) async fn run(sources: Arc<ViewSources>, events: EventLog) {
         let (vitals, origin) = (Arc::new(vitals), context.origin_of(&xds));
         // It holds an image of the store, whose memory would stay in use.
         drop(context);
+        let measured = Measurements { vitals, checkups };
+        is_repeated =
+            !is_repeated && confirmation::wait_if_needed(&sources, &measured, started).await;
+        if is_repeated {
+            continue;
+        }
         let (sources, events) = (Arc::clone(&sources), events.clone());
         let evaluate = move || {
             let (context, xds) = (
@@ -73,7 +82,7 @@ pub(super) async fn run(sources: Arc<ViewSources>, events: EventLog) {
             );
             let facts = Facts {
                 uncovered_domains: monitor.uncovered_domains(&context),
-                ..survey::facts(&sources, &context, &Measurements { vitals, checkups }, xds)
+                ..survey::facts(&sources, &context, &measured, xds)
             };
             let problems = examine(&facts).problems;
             let needs_dials = [Code::PortBlocked, Code::SlowLink].map(Code::as_str);

@@ -22,8 +22,8 @@ use crate::views::parameters::Parameters;
 use crate::views::snapshot::{self, Snapshot};
 use crate::views::topology::MeshTopology;
 use crate::views::{
-    certificates, config, doctor, errors, events, explain, history, instances, monitor, overview,
-    rollouts, services, traffic,
+    certificates, config, confirmation, doctor, errors, events, explain, history, instances,
+    monitor, overview, rollouts, services, traffic,
 };
 
 /// The most views that are built at once. Further queries wait.
@@ -194,11 +194,16 @@ impl Query {
 
     async fn doctor(self) -> Result<Bytes, ViewError> {
         let shared = Arc::clone(&self.shared);
-        let measure = shared
-            .doctor
-            .measure(&shared.sources, &self.context, &self.parameters);
-        let (measured, xds) = tokio::join!(Box::pin(measure), Box::pin(self.xds(usize::MAX)));
-        let measured = measured?;
+        let (sources, started) = (&shared.sources, tokio::time::Instant::now());
+        let measure =
+            || Box::pin((shared.doctor).measure(sources, &self.context, &self.parameters));
+        let (measured, xds) = tokio::join!(measure(), Box::pin(self.xds(usize::MAX)));
+        let mut measured = measured?;
+        if self.parameters.text("can_stop").is_none()
+            && confirmation::wait_if_needed(sources, &measured, started).await
+        {
+            measured = measure().await?;
+        }
         (self.build(move |_, it| Ok(doctor::build(&shared.sources, &measured, xds, it)))).await
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use control_api::{VOTER_WARNING, v1};
 use mesh_report::doctor::{
@@ -141,6 +142,7 @@ pub(super) fn facts(
     let mut nodes = known_nodes(context, &sources.services);
     nodes.retain(|it| !is_agent || (it.name == status.answered_by && !it.is_down));
     add_measurements(&mut nodes, measured);
+    sources.crashes.add_to(&mut nodes, Instant::now());
     mark_refusing_nodes_down(&mut nodes);
     // The status may still count a voter that the dials have found to be down.
     let voters = context.raft.voters.len();
@@ -168,6 +170,7 @@ pub(super) fn facts(
             .filter(|_| status.config_revision == 0),
         is_changing_voters: context.raft.joint,
         quota_percent: used.checked_div(status.quota_bytes).unwrap_or(0),
+        store_bytes: (context.image.as_ref()).map_or(0, store_mvcc::Image::resident_bytes),
         nodes,
         certificates: certificates::rows(context, reports),
         xds,

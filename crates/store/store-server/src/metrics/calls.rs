@@ -12,7 +12,8 @@ pub(crate) fn call_metrics() -> CallMetrics {
         .expect("the generated descriptors are valid");
     let services = pool.services();
     let services = services.filter(|service| PACKAGES.contains(&service.package_name()));
-    CallMetrics::new(services.flat_map(|service| methods(&service)))
+    let overload = store_api::errors::too_many_requests();
+    CallMetrics::new(services.flat_map(|service| methods(&service)), &overload)
 }
 
 fn methods(service: &ServiceDescriptor) -> Vec<MethodInfo> {
