@@ -289,7 +289,8 @@ impl StoreServer {
             .with(AuthServer::new(auth))
             .with(LockServer::new(LockService::new(queues.clone())))
             .with(ElectionServer::new(ElectionService::new(queues)));
-        let require_leader = RequireLeader::new(self.store.status_watch());
+        let grace_period = require_leader::grace_period(self.store.timings());
+        let require_leader = RequireLeader::new(self.store.status_watch(), grace_period);
         let guarded = GuardedServices::new(services, authorizer.clone(), require_leader);
         gateway::with_gateway(guarded, &self.calls, pages)
     }

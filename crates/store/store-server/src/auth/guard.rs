@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use http_body_util::BodyExt;
 use rpc::{Answering, Call, Handler, Services};
+use store_api::errors;
+use store_api::verdict::Proposed;
 use store_mvcc::Caller;
 use tonic::body::Body;
 use tonic::{Request, Status};
@@ -81,16 +83,10 @@ impl GuardedServices {
     pub(crate) fn contains(&self, call: &Call) -> bool {
         self.0.services.contains(call)
     }
-}
 
-impl Handler for GuardedServices {
-    fn handle(&self, call: Call) -> Answering {
+    /// Handles a call that has a leader, or requires none.
+    fn admit(&self, call: Call) -> Answering {
         let inner = &self.0;
-        if let Err(mut status) = inner.require_leader.check(call.headers()) {
-            // A client may send its write all the same, to wait for a leader here.
-            add_position(inner.authorizer.store(), status.metadata_mut());
-            return rpc::reject(status);
-        }
         let path = call.uri().path();
         if let Err(status) = corruption::check_path(inner.authorizer.store(), path) {
             return rpc::reject(status);
@@ -106,6 +102,24 @@ impl Handler for GuardedServices {
                 Ok(call) => inner.handle_authorized(call).await,
                 Err(status) => status.into_http(),
             }
+        })
+    }
+}
+
+impl Handler for GuardedServices {
+    fn handle(&self, call: Call) -> Answering {
+        if !self.0.require_leader.is_unmet(call.headers()) {
+            return self.admit(call);
+        }
+        let (guarded, found_leader) = (self.clone(), self.0.require_leader.hold(&call));
+        Box::pin(async move {
+            if found_leader.await {
+                return guarded.admit(call).await;
+            }
+            let mut status = Proposed::No.mark(errors::no_leader());
+            // A client may send its write all the same, to wait for a leader here.
+            add_position(guarded.0.authorizer.store(), status.metadata_mut());
+            rpc::reject(status).await
         })
     }
 }

@@ -1,20 +1,21 @@
 //! etcd's `hasleader: true` metadata, with which a client requires that its node has a leader.
 //!
-//! Such calls are rejected immediately while no leader is known. Such watch and keep-alive streams
-//! are closed after a grace period without a leader, so that the client moves to another node. A
-//! node that has stalled or lags far behind counts as having no leader.
+//! Such calls are rejected immediately while no leader is known, except by a node that has just
+//! started. Such watch and keep-alive streams are closed after a grace period without a leader, so
+//! that the client moves to another node. A node that has stalled or lags far behind counts as
+//! having no leader.
 
 use std::time::Duration;
 
-use store_api::errors;
-use store_api::verdict::Proposed;
-use store_raft::{RaftStatus, Timings};
+use rpc::Call;
+use store_raft::{RaftStatus, Role, Timings};
 use tokio::sync::watch;
-use tokio::time::timeout;
-use tonic::Status;
+use tokio::time::{Instant, timeout};
 use tonic::codegen::http::HeaderMap;
 
 const KEY: &str = "hasleader";
+/// Clients select an endpoint by this call, so it never waits.
+const PROBE_PATH: &str = "/grpc.health.v1.Health/Check";
 /// Watch streams are closed after this many election timeouts without a leader, as in etcd.
 const ELECTIONS: u32 = 3;
 
@@ -33,24 +34,38 @@ pub(crate) fn has_leader(status: &RaftStatus) -> bool {
     status.leader.is_some() && status.quorum
 }
 
-/// Rejects calls that require a leader while there is none.
+/// Decides on calls that require a leader.
 #[derive(Debug, Clone)]
 pub(crate) struct RequireLeader {
     status: watch::Receiver<RaftStatus>,
+    /// The end of the first grace period. Until then, there may be a leader that has not reached
+    /// this node yet, and etcd's Go client does not resume a watch that was rejected.
+    starting_until: Instant,
 }
 
 impl RequireLeader {
-    pub(crate) fn new(status: watch::Receiver<RaftStatus>) -> Self {
-        Self { status }
-    }
-}
-
-impl RequireLeader {
-    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), Status> {
-        if is_required(headers) && !self.status.borrow().is_progressing() {
-            return Err(Proposed::No.mark(errors::no_leader()));
+    pub(crate) fn new(status: watch::Receiver<RaftStatus>, grace_period: Duration) -> Self {
+        Self {
+            status,
+            starting_until: Instant::now() + grace_period,
         }
-        Ok(())
+    }
+
+    /// Whether the call requires a leader, and there is none.
+    pub(crate) fn is_unmet(&self, headers: &HeaderMap) -> bool {
+        is_required(headers) && !self.status.borrow().is_progressing()
+    }
+
+    /// Holds `call` while this node is starting, and returns whether it has found a leader.
+    pub(crate) fn hold(&self, call: &Call) -> impl Future<Output = bool> + use<> {
+        let remaining = self.starting_until.duration_since(Instant::now());
+        let limit = rpc::response_timeout(call.headers()).map_or(remaining, |it| it.min(remaining));
+        let may_wait = !limit.is_zero() && call.uri().path() != PROBE_PATH;
+        let mut status = self.status.clone();
+        async move {
+            let decided = status.wait_for(|it| it.is_progressing() || it.role == Role::Stopped);
+            may_wait && matches!(timeout(limit, decided).await, Ok(Ok(it)) if it.is_progressing())
+        }
     }
 }
 
@@ -93,27 +108,24 @@ mod tests {
     use super::*;
     use crate::fixture::leading_status;
 
-    fn call(status: &watch::Sender<RaftStatus>, hasleader: Option<&'static str>) -> Option<Status> {
+    fn is_unmet(status: &watch::Sender<RaftStatus>, hasleader: Option<&'static str>) -> bool {
         let mut headers = HeaderMap::new();
         if let Some(value) = hasleader {
             headers.insert(KEY, value.parse().unwrap());
         }
-        let required = RequireLeader::new(status.subscribe());
-        required.check(&headers).err()
+        RequireLeader::new(status.subscribe(), Duration::ZERO).is_unmet(&headers)
     }
 
     #[test]
     fn rejects_only_calls_that_require_a_missing_leader() {
         let status = watch::Sender::new(leading_status());
-        assert!(call(&status, Some("true")).is_none());
+        assert!(!is_unmet(&status, Some("true")));
         status.send_modify(|status| status.quorum = false);
-        let refused = call(&status, Some("true")).unwrap();
-        assert_eq!(refused.message(), errors::no_leader().message());
-        assert_eq!(refused.code(), errors::no_leader().code());
+        assert!(is_unmet(&status, Some("true")));
         status.send_modify(|status| (status.quorum, status.leader) = (true, None));
-        assert!(call(&status, Some("true")).is_some());
-        assert!(call(&status, Some("false")).is_none());
-        assert!(call(&status, None).is_none());
+        assert!(is_unmet(&status, Some("true")));
+        assert!(!is_unmet(&status, Some("false")));
+        assert!(!is_unmet(&status, None));
     }
 
     #[tokio::test]

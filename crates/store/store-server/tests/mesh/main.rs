@@ -42,6 +42,7 @@ mod members;
 #[cfg(test)]
 mod metrics;
 #[cfg(test)]
+mod require_leader;
 mod snapshots;
 #[cfg(test)]
 mod stalls;
