@@ -13,7 +13,6 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
@@ -31,8 +30,9 @@ use crate::{snapshot, wire};
 /// The size limit of the entries in one append request. A single larger entry is sent alone.
 const MESSAGE_BYTES: usize = 1024 * 1024;
 
-/// How many bytes of entries are read ahead for apply.
-const APPLY_BYTES: usize = 4 * 1024 * 1024;
+/// How many bytes of entries [`LogStore::read_batch`] returns. This does not limit openraft, which
+/// reads all entries of an apply into memory first.
+const BATCH_BYTES: usize = 4 * 1024 * 1024;
 
 /// A cloneable handle to this member's log.
 #[derive(Clone)]
@@ -164,9 +164,9 @@ impl LogStore {
         self.read(range, usize::MAX)
     }
 
-    /// The first entries of `range`, up to [`APPLY_BYTES`].
+    /// The first entries of `range`, up to [`BATCH_BYTES`].
     pub(crate) fn read_batch(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
-        self.read(range, APPLY_BYTES)
+        self.read(range, BATCH_BYTES)
     }
 
     fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
@@ -265,37 +265,6 @@ impl RaftLogReader<Types> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.read(start..end, MESSAGE_BYTES)
-    }
-
-    /// Reads in batches, because a member that is catching up applies more than should be in memory
-    /// at once.
-    async fn entries_stream<RB>(
-        &mut self,
-        range: RB,
-    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let chunks = stream::unfold(
-            (self.clone(), half_open(&range)),
-            |(log, range)| async move {
-                if range.is_empty() {
-                    return None;
-                }
-                let end = range.end;
-                let (chunk, start) = match log.read(range, APPLY_BYTES) {
-                    // The log ends before the range does.
-                    Ok(entries) if entries.is_empty() => return None,
-                    Ok(entries) => {
-                        let next = entries.last().map_or(end, |last| last.log_id.index + 1);
-                        (entries.into_iter().map(Ok).collect(), next)
-                    }
-                    Err(error) => (vec![Err(error)], end),
-                };
-                Some((stream::iter(chunk), (log, start..end)))
-            },
-        );
-        chunks.flatten().boxed()
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteId>> {
