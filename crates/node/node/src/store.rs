@@ -49,7 +49,7 @@ pub(crate) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Resu
         Ok(store) => {
             let has_diverged = tokio::select! {
                 () = serve_until_disk_fails(node, ports, &store, shutdown) => false,
-                () = store.diverged() => true,
+                () = must_rejoin(&store) => true,
             };
             if has_diverged {
                 tracing::error!(fault = DIVERGED, "the mesh has lost committed writes");
@@ -99,6 +99,14 @@ pub(crate) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Resu
     config.wait_for_disk().await;
     tracing::info!("the disk is usable again");
     Ok(Exit::DiskRecovered)
+}
+
+/// Resolves when the store has diverged, unless a rejoin would discard its only copy, in memory.
+async fn must_rejoin(store: &Store) {
+    store.diverged().await;
+    if store.has_lost_log() {
+        std::future::pending::<()>().await;
+    }
 }
 
 /// Saves the state as a snapshot, which can be restored beside the running mesh.

@@ -15,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::codec::{self, CodecError, Format};
 use crate::data_dir::corruption_marker::CORRUPTION_MARKER_FILE;
+use crate::file::location;
 
 pub(crate) mod corruption_marker;
 mod error;
@@ -102,7 +103,7 @@ struct Inner {
     identity: Identity,
     metadata: Mutex<Metadata>,
     /// The OS releases the lock when this file is closed, including when the process dies.
-    _lock: File,
+    lock: File,
 }
 
 #[derive(Debug)]
@@ -156,7 +157,7 @@ impl DataDir {
                 path,
                 identity,
                 metadata,
-                _lock: lock,
+                lock,
             }),
         })
     }
@@ -164,6 +165,11 @@ impl DataDir {
     /// The path that the directory was opened with.
     pub fn path(&self) -> &Path {
         &self.inner.path
+    }
+
+    /// Whether [`Self::path`] no longer leads to the directory that was opened. Blocks.
+    pub fn is_displaced(&self) -> bool {
+        location::is_displaced(&self.inner.lock, &self.path().join(LOCK_FILE))
     }
 
     /// This node's identity.

@@ -3,6 +3,7 @@
 //! Only Linux runs a store. Other systems compile this crate so that their client can read a backup.
 
 pub(crate) mod durable;
+pub(crate) mod location;
 pub(crate) mod partial;
 pub(crate) mod space;
 

@@ -310,6 +310,19 @@ impl Wal {
         state.failure.as_ref().map(Failure::to_error)
     }
 
+    /// Whether the [`Wal::failure`] is that the log was deleted, moved or replaced. Reopening it
+    /// would not bring its records back.
+    pub fn is_lost(&self) -> bool {
+        *self.shared.is_lost.borrow()
+    }
+
+    /// Resolves once [`Wal::is_lost`].
+    pub async fn lost(&self) {
+        let mut is_lost = self.shared.is_lost.subscribe();
+        // `self` holds the sender.
+        let _ = is_lost.wait_for(|is_lost| *is_lost).await;
+    }
+
     /// Makes an idle log write to the disk without adding a record. A problem then shows in
     /// [`Wal::busy_since`] or [`Wal::failure`].
     pub fn probe(&self) {

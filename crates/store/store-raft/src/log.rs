@@ -140,6 +140,16 @@ impl LogStore {
         self.wal.failure()
     }
 
+    /// Whether the log was deleted, moved or replaced while it was open.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.wal.is_lost()
+    }
+
+    /// Resolves once [`Self::is_lost`].
+    pub(crate) async fn lost(&self) {
+        self.wal.lost().await;
+    }
+
     /// The last purged index, or 0 for none.
     pub(crate) fn purged(&self) -> u64 {
         self.wal.state().purged.map_or(0, |purged| purged.index)

@@ -5,11 +5,13 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::ENTRY_BYTES_MAX;
@@ -36,6 +38,9 @@ pub(super) const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// How long a commit position waits to be written with another operation. It does not need to be
 /// durable, so it is not worth a sync that the next write would have to wait for.
 const COMMITTED_LINGER: Duration = Duration::from_secs(1);
+
+/// How often an idle writer checks that the log is still in its directory.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One queued operation.
 pub(super) struct Job {
@@ -75,6 +80,20 @@ impl Failure {
             format!("the log accepts no more writes because a write failed ({error}); {remedy}");
         Self {
             kind: error.kind(),
+            text,
+        }
+    }
+
+    /// The remedy comes first, because other nodes receive only the start of the text.
+    pub(super) fn lost(segment: &Path) -> Self {
+        let text = format!(
+            "its log was deleted or moved; before a restart, save its state, which may be the last \
+             copy: `skein snapshot save FILE --local --endpoints NODE` (in a secure mesh, add \
+             --with-keys); the open log is no longer at {}",
+            segment.display()
+        );
+        Self {
+            kind: io::ErrorKind::NotFound,
             text,
         }
     }
@@ -129,6 +148,8 @@ pub(super) struct Shared {
     work: Condvar,
     space: Condvar,
     pub(super) counters: AtomicCounters,
+    /// Whether the failure is that the log was deleted, moved or replaced.
+    pub(super) is_lost: watch::Sender<bool>,
 }
 
 pub(super) struct State {
@@ -143,7 +164,7 @@ pub(super) struct State {
     /// When the writer began its current batch; `None` while it has no work.
     pub(super) busy_since: Option<Instant>,
     pub(super) closed: bool,
-    /// Whether the writer is waiting without a timeout and must be notified.
+    /// Whether the writer is idle, and must be notified of a commit position.
     writer_sleeps: bool,
 }
 
@@ -165,6 +186,7 @@ impl Shared {
             work: Condvar::new(),
             space: Condvar::new(),
             counters: AtomicCounters::default(),
+            is_lost: watch::Sender::new(false),
         }
     }
 
@@ -213,8 +235,9 @@ impl Shared {
     }
 
     /// Waits for work and takes up to one batch, which is empty for a probe. Returns `None` when
-    /// the log is closed and the queue is empty.
-    pub(super) fn take(&self) -> Option<Vec<Job>> {
+    /// the log is closed and the queue is empty. While idle, it asks periodically whether the log
+    /// `needs_probe`.
+    pub(super) fn take(&self, needs_probe: impl Fn() -> bool) -> Option<Vec<Job>> {
         // A commit position usually follows right after a batch, so the first wait has a timeout
         // and the caller does not need to wake this thread.
         let mut linger = Some(Instant::now() + COMMITTED_LINGER);
@@ -228,8 +251,15 @@ impl Shared {
                 None if state.committed.is_some() => break,
                 None => {
                     state.writer_sleeps = true;
-                    self.work.wait(&mut state);
+                    let waited = self.work.wait_for(&mut state, IDLE_CHECK_INTERVAL);
                     state.writer_sleeps = false;
+                    if waited.timed_out() {
+                        // A check that hangs is a stall, like a write that does.
+                        state.busy_since = Some(Instant::now());
+                        let must_probe = MutexGuard::unlocked(&mut state, &needs_probe);
+                        state.must_probe |= must_probe;
+                        state.busy_since = None;
+                    }
                 }
             }
         }
@@ -388,18 +418,18 @@ mod tests {
         }
         shared.save_committed(Bytes::from_static(b"older"));
         shared.save_committed(Bytes::from_static(b"newer"));
-        assert_eq!(kinds(&shared.take().unwrap()), [Kind::Entry]);
-        let second = shared.take().unwrap();
+        assert_eq!(kinds(&shared.take(|| false).unwrap()), [Kind::Entry]);
+        let second = shared.take(|| false).unwrap();
         assert_eq!(kinds(&second), [Kind::Entry, Kind::Committed]);
         assert_eq!(second[1].records[0].record.payload, "newer");
         shared.close();
-        assert!(shared.take().is_none());
+        assert!(shared.take(|| false).is_none());
     }
 
     #[test]
     fn a_lone_commit_position_is_taken_after_a_delay() {
         let shared = Shared::new(LogIndex::new(0));
         shared.save_committed(Bytes::from_static(b"c"));
-        assert_eq!(kinds(&shared.take().unwrap()), [Kind::Committed]);
+        assert_eq!(kinds(&shared.take(|| false).unwrap()), [Kind::Committed]);
     }
 }

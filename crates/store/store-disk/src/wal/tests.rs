@@ -13,6 +13,7 @@ mod corruption;
 mod crash;
 mod disks;
 mod group_commit;
+mod lost;
 mod model;
 
 /// Long enough for any machine, short enough to end a hung test.

@@ -4,6 +4,8 @@
 //! batch is durable before the next starts; recovery relies on that to distinguish a torn tail from
 //! corruption. The writer never continues after an error, because the state after a failed sync is
 //! unknown and a second sync would falsely report success.
+//!
+//! Writes to a deleted file succeed, so a batch counts only if its segment still has its name.
 
 use std::io;
 use std::panic::{self, AssertUnwindSafe};
@@ -21,7 +23,7 @@ use super::record::{self, Kind};
 use super::segment::{Segment, SegmentStart};
 use super::summary::Summary;
 use crate::data_dir::DataDir;
-use crate::file::durable;
+use crate::file::{durable, location};
 use crate::panics::describe;
 
 /// How far zeros are written ahead of the records. The first sync of a preallocated block also
@@ -114,7 +116,10 @@ impl WalWriter {
 
     /// Writes until the log is closed.
     pub(super) fn run(mut self) {
-        while let Some(jobs) = self.shared.take() {
+        while let Some(jobs) = self
+            .shared
+            .take(|| self.failure.is_none() && self.is_lost())
+        {
             self.complete(jobs);
         }
     }
@@ -125,9 +130,7 @@ impl WalWriter {
             let outcome = panic::catch_unwind(AssertUnwindSafe(|| self.write(&jobs)))
                 .unwrap_or_else(|panic| Err(io::Error::other(describe(&*panic))));
             if let Err(error) = outcome {
-                tracing::error!(path = %self.dir.display(), %error, "the log failed");
-                self.failure = Some(Failure::new(&error));
-                self.shared.lock().failure = self.failure.clone();
+                self.fail(&error);
             }
         }
         for done in jobs.into_iter().filter_map(|job| job.done) {
@@ -139,6 +142,33 @@ impl WalWriter {
                 tracing::error!(panic = describe(&*panic), "a log callback panicked");
             }
         }
+    }
+
+    fn fail(&mut self, error: &io::Error) {
+        // A missing directory also causes other errors.
+        let is_lost = error.kind() == io::ErrorKind::NotFound || self.is_lost();
+        let failure = if is_lost {
+            Failure::lost(&self.active.segment.path)
+        } else {
+            Failure::new(error)
+        };
+        tracing::error!(path = %self.dir.display(), error = %failure.to_error(), "the log failed");
+        self.failure = Some(failure);
+        // Under the lock, so that no caller sees the failure without its cause.
+        let mut state = self.shared.lock();
+        state.failure.clone_from(&self.failure);
+        self.shared.is_lost.send_replace(is_lost);
+    }
+
+    fn is_lost(&self) -> bool {
+        location::is_displaced(&self.active.segment.file, &self.active.segment.path)
+    }
+
+    fn check_not_lost(&self) -> io::Result<()> {
+        if self.is_lost() {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        Ok(())
     }
 
     fn write(&mut self, jobs: &[Job]) -> io::Result<()> {
@@ -165,6 +195,7 @@ impl WalWriter {
         if !batch.is_empty() {
             self.commit(&batch)?;
         }
+        self.check_not_lost()?;
         let mut written = jobs.iter().flat_map(|job| &job.records);
         if written.any(|queued| queued.record.kind == Kind::Purge) {
             self.remove_purged()?;
@@ -178,7 +209,8 @@ impl WalWriter {
         if self.active.has_space(1) {
             disk.write_all_at(file, &[0], self.active.position)?;
         }
-        disk.sync_data(file)
+        disk.sync_data(file)?;
+        self.check_not_lost()
     }
 
     /// Writes and syncs one batch, which must fit in the active segment.
@@ -254,6 +286,8 @@ impl WalWriter {
 
     /// Switches to a new segment that can hold a record of `record_bytes`.
     fn rotate(&mut self, record_bytes: u64) -> io::Result<()> {
+        // A new segment would hide the loss, or overwrite one of another log.
+        self.check_not_lost()?;
         let number = self.active.segment.number + 1;
         let start = SegmentStart::new(number, &self.summary, self.batch);
         self.active = ActiveSegment::create(&self.dir, &self.options, &start, record_bytes)?;

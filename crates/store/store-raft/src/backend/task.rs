@@ -141,7 +141,12 @@ impl BackendTask {
             // A corrupt snapshot is being replaced, and until then the backend is the only copy.
             return;
         }
-        if let Some(reason) = self.reason_to_remove(&state) {
+        let reason = self.reason_to_remove(&state);
+        if self.log.is_lost() && (reason.is_some() || self.data.is_displaced()) {
+            // The backend may be the last copy on disk, or that of another directory.
+            return;
+        }
+        if let Some(reason) = reason {
             tracing::info!(
                 reason,
                 "removing the backend; it is rebuilt when writes are light and there is space"

@@ -15,12 +15,20 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const SEGMENTS_NEEDED: u64 = 2;
 
 impl Store {
-    /// Resolves when the store has stopped because of its disk, and never otherwise.
+    /// Whether the store has stopped because its log was deleted, moved or replaced. Its state may
+    /// then exist only in memory, so it must not be reopened automatically.
+    pub fn has_lost_log(&self) -> bool {
+        self.inner.log.is_lost()
+    }
+
+    /// Resolves when the store has stopped because its disk is full or failing, and never otherwise.
     pub async fn stopped_by_disk(&self) {
         let mut status = self.status_watch();
         let stopped = status.wait_for(|status| status.role == Role::Stopped);
         let fatal = stopped.await.ok().and_then(|status| status.fatal.clone());
-        if self.log_failure().is_none() && !fatal.is_some_and(|it| mentions_device_error(&it)) {
+        let has_failed =
+            self.log_failure().is_some() || fatal.is_some_and(|it| mentions_device_error(&it));
+        if !has_failed || self.has_lost_log() {
             std::future::pending().await
         }
     }

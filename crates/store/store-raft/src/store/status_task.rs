@@ -282,7 +282,7 @@ impl StatusTask {
 
     fn fatal(&self, metrics: &RaftMetrics<Types>) -> Option<String> {
         let fatal = metrics.running_state.as_ref().err()?;
-        if matches!(fatal, openraft::errors::Fatal::Stopped) {
+        if matches!(fatal, openraft::errors::Fatal::Stopped) && !self.log.is_lost() {
             return None;
         }
         // Prefer the log's error, which includes a remedy.

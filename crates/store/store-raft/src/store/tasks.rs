@@ -152,6 +152,13 @@ impl Components {
             .clone()
             .probe_while_idle(self.links.timings.request);
         tasks.spawn("disk probes", probes);
+        let (log, raft) = (self.log.clone(), self.raft.clone());
+        tasks.spawn("lost log", async move {
+            log.lost().await;
+            // Heartbeats and pre-votes do not touch the log, so an idle member would not notice.
+            let _ = raft.shutdown().await;
+            std::future::pending::<()>().await;
+        });
         tasks.spawn("sightings", self.links.reversion.clone().keep_saving());
         tasks.spawn("raft status", status_task.run());
         status_watch

@@ -94,3 +94,31 @@ fn an_idle_leader_whose_disk_hangs_hands_over_and_counts_again_afterwards() {
         until("all voters to be healthy again", is_healthy).await;
     });
 }
+
+#[test]
+fn an_idle_member_that_has_lost_its_log_stops_and_keeps_its_state() {
+    for is_leader in [true, false] {
+        store_sim::run(1, async move {
+            let mesh = Mesh::form(3, Options::default()).await;
+            mesh.put("a", "1").await;
+            mesh.settle().await;
+            // The commit position is the last thing to be written.
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            let index = (mesh.leader().await + usize::from(!is_leader)) % 3;
+            let lost = &mesh.node(index).store;
+            std::fs::remove_dir_all(mesh.dir(index).join("wal")).unwrap();
+            until("a leader to discount the member", async || {
+                let mut statuses = mesh.running().map(|node| node.store.status());
+                statuses.find(|it| it.role == Role::Leader && it.unhealthy.contains_key(&lost.id()))
+            })
+            .await;
+            let status = lost.status();
+            assert_eq!(status.role, Role::Stopped);
+            assert!(status.fatal.unwrap().contains("skein snapshot save"));
+            assert_eq!(mesh.node(index).value("a").as_deref(), Some("1"));
+            let reopened = tokio::time::timeout(TIMEOUT, lost.stopped_by_disk()).await;
+            assert!(reopened.is_err(), "reopening would discard the state");
+            mesh.put("b", "2").await;
+        });
+    }
+}
