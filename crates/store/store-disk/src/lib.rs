@@ -47,5 +47,6 @@ pub use snapshot::{
 };
 pub use wal::{
     Disk, Done, ENTRY_BYTES_MAX, Purged, QUEUE_BYTES_MAX, QUEUE_JOBS_MAX, RealDisk, Recovered,
-    SYNC_TIMES, TornTail, Wal, WalCounters, WalError, WalOptions, WalState, WalWriter,
+    SYNC_TIMES, Salvage, SalvagedEntry, TornTail, Wal, WalCounters, WalError, WalOptions, WalState,
+    WalWriter,
 };

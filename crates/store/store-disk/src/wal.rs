@@ -36,6 +36,7 @@ mod index;
 mod queue;
 mod record;
 mod recovery;
+mod salvage;
 mod scan;
 mod segment;
 mod summary;
@@ -44,6 +45,7 @@ mod writer;
 pub use disk::{Disk, RealDisk};
 pub use error::WalError;
 pub use queue::{Done, QUEUE_BYTES_MAX, QUEUE_JOBS_MAX, SYNC_TIMES, WalCounters};
+pub use salvage::{Salvage, SalvagedEntry};
 pub use summary::Purged;
 pub use writer::WalWriter;
 
@@ -199,6 +201,36 @@ impl Wal {
             },
             recovered,
         ))
+    }
+
+    /// A log that is only read, and has no files. It ends before any gap in `entries`.
+    pub fn in_memory(entries: Vec<(u64, Bytes)>, committed: Option<Bytes>) -> Self {
+        let mut log_index = LogIndex::new(usize::MAX);
+        for (index, payload) in entries {
+            let kind = Kind::Entry;
+            if log_index
+                .apply(&Record {
+                    kind,
+                    index,
+                    payload,
+                })
+                .is_err()
+            {
+                break;
+            }
+        }
+        let shared = Arc::new(Shared::new(log_index));
+        if let Some(committed) = committed {
+            shared.save_committed(committed);
+        }
+        let thread = WriterThread {
+            shared: Arc::clone(&shared),
+            handle: None,
+        };
+        Self {
+            shared,
+            _thread: Arc::new(thread),
+        }
     }
 
     /// Appends entries, which must follow the last one without a gap. They are readable when this

@@ -5,6 +5,7 @@
 
 mod durable;
 mod election_pace;
+pub(crate) mod salvage;
 
 use std::fmt::Debug;
 use std::io;

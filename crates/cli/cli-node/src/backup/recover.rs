@@ -315,6 +315,8 @@ mod tests {
             }],
             log_error: None,
             log_fault: None,
+            dropped_entries: 0,
+            dropped_writes: 0,
             voters: voters.iter().enumerate().map(voter).collect(),
             recovered: None,
         }

@@ -3,7 +3,8 @@
 //!
 //! The whole log is applied, including entries that this member never saw committed, because any of
 //! them may have been acknowledged through other members. No acknowledged write on this disk is
-//! lost, and writes with an unknown outcome may take effect.
+//! lost, and writes with an unknown outcome may take effect. Of a corrupt log, the intact entries
+//! are applied up to the first missing one.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use store_mvcc::Image;
 
 use crate::backup::restore::{NewCluster, RestoreError, create_cluster};
 use crate::error::StartError;
+use crate::log::salvage::salvage;
 use crate::log::{LogStore, truncated_at};
 use crate::messages as pb;
 use crate::recovery::{self, open_snapshots};
@@ -87,9 +89,13 @@ pub struct SurvivingState {
     pub voters: Arc<[Member]>,
     /// The learners, according to the log.
     pub learners: Arc<[Member]>,
-    /// Why the log is unusable, if it is. The other fields then come from the backend and snapshots
-    /// only, and the node cannot start normally.
+    /// What is wrong with the log, if anything. The other fields then describe it up to its first
+    /// missing entry after the backend and the snapshots, and the node cannot start normally.
     pub log_error: Option<String>,
+    /// How many entries a corrupt log is known to have had after [`Self::last`].
+    pub dropped_entries: u64,
+    /// The number of proposals in those of them that are intact.
+    pub dropped_writes: usize,
     /// If an interrupted replacement was just completed, the subdirectory with the previous
     /// contents.
     pub resumed: Option<String>,
@@ -176,15 +182,22 @@ fn read(data: &DataDir, mesh_id: MeshId) -> Result<SurvivingState, StartError> {
     Backend::allow_open_retry(data)?;
     let recovered = recovery::recover(data, &snapshots, opened.as_ref().ok(), true)?;
     let applied = recovered.state.applied_index();
-    let ((state, committed, uncommitted), log_error) = match opened {
+    let (mut log_end, mut dropped_writes) = (0, 0);
+    let (wal, log_error) = match opened {
         Ok(wal) => {
             recovered.check_no_gap(&wal)?;
             let end = truncated_at(&wal, applied)?;
-            let reason = end.map(|end| format!("it ends at entry {end}"));
-            (replay(recovered.state, wal, snapshots)?, reason)
+            (wal, end.map(|end| format!("it ends at entry {end}")))
         }
-        Err(reason) => ((recovered.state, applied, Vec::new()), Some(reason)),
+        Err(reason) => {
+            let log = salvage(data.path(), recovered.state.applied)
+                .map_err(|error| StartError::Raft(error.to_string()))?;
+            log_end = log.end;
+            dropped_writes = log.dropped.iter().map(count_writes).sum();
+            (log.usable, Some(reason))
+        }
     };
+    let (state, committed, uncommitted) = replay(recovered.state, wal, snapshots)?;
     let last = state
         .applied
         .map_or((0, 0), |id| (id.index, id.leader_id.term));
@@ -201,6 +214,8 @@ fn read(data: &DataDir, mesh_id: MeshId) -> Result<SurvivingState, StartError> {
         voters,
         learners,
         log_error,
+        dropped_entries: log_end.saturating_sub(last.0),
+        dropped_writes,
         resumed: None,
     })
 }
@@ -243,17 +258,20 @@ fn replay(
     Ok((machine.state(), committed, uncommitted))
 }
 
-fn describe_uncommitted(entry: &Entry) -> UncommittedEntry {
-    let writes = match &entry.payload {
+fn count_writes(entry: &Entry) -> usize {
+    match &entry.payload {
         EntryPayload::Normal(batch) => {
             let batch = pb::Batch::decode(batch.0.clone());
             batch.map_or(0, |batch| batch.proposals.len())
         }
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-    };
+    }
+}
+
+fn describe_uncommitted(entry: &Entry) -> UncommittedEntry {
     UncommittedEntry {
         index: entry.log_id.index,
         term: entry.log_id.leader_id.term,
-        writes,
+        writes: count_writes(entry),
     }
 }

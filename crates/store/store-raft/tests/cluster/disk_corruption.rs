@@ -289,6 +289,49 @@ fn a_node_whose_log_lacks_applied_entries_does_not_start_but_can_be_recovered() 
     });
 }
 
+/// Flips a bit in the value of write number `step`.
+fn damage_write(dir: &Path, step: usize) {
+    let value = format!("{step}-").repeat(step % 150 + 1);
+    for path in files(&dir.join("wal")) {
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes
+            .windows(value.len())
+            .position(|it| it == value.as_bytes())
+        {
+            bytes[at] ^= 1;
+            return fs::write(path, bytes).unwrap();
+        }
+    }
+    panic!("write {step} is not in the log");
+}
+
+#[test]
+fn recovery_replays_the_intact_entries_of_a_corrupt_log_and_counts_the_others() {
+    store_sim::run(1, async {
+        let past = History::new(10).await;
+        let dir = past.dir.path();
+        let (index, image) = &past.steps[106];
+        assert!(past.persisted < *index, "only the log has the last writes");
+        damage_write(dir, 99);
+        let left = SurvivingState::open(dir).unwrap();
+        assert!(left.log_error.is_some());
+        assert!(same(left.image(), past.last()));
+        assert_eq!((left.dropped_entries, left.dropped_writes), (0, 0));
+        drop(left);
+
+        damage_write(dir, 107);
+        let left = until("the directory to be free", async || {
+            SurvivingState::open(dir).ok()
+        })
+        .await;
+        assert!(same(left.image(), image));
+        assert_eq!((left.last.0, left.committed), (*index, *index));
+        assert_eq!((left.dropped_entries, left.dropped_writes), (3, 2));
+        left.force_new_cluster("kept").unwrap();
+        assert!(same(&open(dir).unwrap(), image));
+    });
+}
+
 /// Zeroes as few sectors at the end of the log as it takes to lose revision `newest` undetected.
 fn forget_end(dir: &Path, newest: i64) {
     let last = files(&dir.join("wal")).pop().unwrap();

@@ -30,10 +30,13 @@ pub(super) struct RecoverReport {
     pub(super) uncertain_entries: usize,
     pub(super) uncertain_writes: usize,
     pub(super) uncertain: Vec<UncertainLine>,
-    /// Why the log is unusable. If set, only the applied state is recovered.
+    /// What is wrong with the log. If set, it is used only up to its first missing entry.
     pub(super) log_error: Option<String>,
     /// The 0.1 name of `log_error`.
     pub(super) log_fault: Option<String>,
+    /// The entries that a damaged log had after `last_index`, and the writes in the intact ones.
+    pub(super) dropped_entries: u64,
+    pub(super) dropped_writes: usize,
     pub(super) voters: Vec<VoterLine>,
     pub(super) recovered: Option<Recovered>,
 }
@@ -106,9 +109,41 @@ impl RecoverReport {
                 .collect(),
             log_error: state.log_error.clone(),
             log_fault: state.log_error.clone(),
+            dropped_entries: state.dropped_entries,
+            dropped_writes: state.dropped_writes,
             voters,
             recovered: None,
         }
+    }
+
+    fn describe_log(&self, out: &mut dyn Write) -> io::Result<()> {
+        let log = self.log_error.as_ref().map_or("log", |_| "usable log");
+        writeln!(
+            out,
+            "  the {log} ends at entry {} of term {}; entries up to {} are known to be committed",
+            self.last_index, self.last_term, self.committed_index
+        )?;
+        if let Some(error) = &self.log_error {
+            writeln!(
+                out,
+                "  the log is damaged ({error}): the backend and snapshots are used, and then its \
+                 intact entries up to the first missing one"
+            )?;
+        }
+        self.describe_dropped(out)
+    }
+
+    fn describe_dropped(&self, out: &mut dyn Write) -> io::Result<()> {
+        if self.dropped_entries == 0 {
+            return Ok(());
+        }
+        writeln!(
+            out,
+            "  the damaged log continues to entry {}: recovery drops {} entries, with at least {} writes",
+            self.last_index + self.dropped_entries,
+            self.dropped_entries,
+            self.dropped_writes
+        )
     }
 }
 
@@ -120,6 +155,7 @@ impl Report for RecoverReport {
                 "{} is now node {}, the only member of the new mesh {}, at revision {}",
                 self.data_dir, done.node_id, done.mesh_id, done.new_revision
             )?;
+            self.describe_dropped(out)?;
             writeln!(
                 out,
                 "The previous contents were moved to {}",
@@ -145,18 +181,7 @@ impl Report for RecoverReport {
             "  revision {}, config revision {}, {} keys, {} leases",
             self.revision, self.config_revision, self.keys, self.leases
         )?;
-        writeln!(
-            out,
-            "  the log ends at entry {} of term {}; entries up to {} are known to be committed",
-            self.last_index, self.last_term, self.committed_index
-        )?;
-        if let Some(error) = &self.log_error {
-            writeln!(
-                out,
-                "  the log is damaged ({error}): the applied state is recovered from the backend \
-                 and snapshots, and later entries are lost"
-            )?;
-        }
+        self.describe_log(out)?;
         for entry in &self.uncertain {
             writeln!(
                 out,
