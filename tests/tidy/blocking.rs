@@ -78,8 +78,8 @@ enum Call {
 #[derive(Default)]
 struct Collector {
     imports: BTreeMap<String, Vec<String>>,
-    /// The closures that variables of the current function hold.
-    closures: BTreeMap<String, Expr>,
+    /// The calls of the closures that variables of the current function hold.
+    closures: BTreeMap<String, Vec<Call>>,
     current: Function,
     functions: Vec<Function>,
 }
@@ -180,8 +180,10 @@ impl Visit<'_> for Collector {
     fn visit_local(&mut self, local: &syn::Local) {
         match (&local.pat, local.init.as_ref().map(|it| &*it.expr)) {
             (syn::Pat::Ident(name), Some(closure @ Expr::Closure(_))) => {
-                self.closures
-                    .insert(name.ident.to_string(), closure.clone());
+                let earlier = self.current.calls.len();
+                self.visit_expr(closure);
+                let calls = self.current.calls.split_off(earlier);
+                self.closures.insert(name.ident.to_string(), calls);
             }
             _ => visit::visit_local(self, local),
         }
@@ -190,7 +192,7 @@ impl Visit<'_> for Collector {
     fn visit_expr_path(&mut self, expression: &syn::ExprPath) {
         let variable = expression.path.get_ident().map(ToString::to_string);
         match variable.map(|name| self.closures.remove(&name)) {
-            Some(Some(closure)) => self.visit_expr(&closure),
+            Some(Some(calls)) => self.current.calls.extend(calls),
             Some(None) => {}
             None => self.call(&expression.path),
         }
