@@ -12,6 +12,7 @@ newcomer.py follows the remedies. A seed fixes the mistakes, but not their timin
 
 import argparse
 import re
+import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -186,6 +187,9 @@ def attempt(bridge: Bridge, slot: int, seed: int) -> str | None:
     finally:
         for shell in (*trial.shells, trial.elsewhere):
             shell.machine.kill_all()
+            # Each log takes 64 MiB at once.
+            for log in shell.machine.home.glob("*/wal"):
+                shutil.rmtree(log)
     passed(f"{described} [{', '.join(trial.newcomer.followed) or 'no remedy needed'}]")
     return None
 

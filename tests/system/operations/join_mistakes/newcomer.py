@@ -104,7 +104,8 @@ class Newcomer:
         return True
 
     def _start_stopped_server(self, shell: Shell, error: str) -> bool:
-        if not self.first.is_running() and re.search(":2379.*(start the server|a server that runs|the machine is on)", error):
+        is_advised = re.search(":2379.*(start the server|a server that runs|the machine is on)", error)
+        if is_advised and not self.first.is_running():
             self.first.start()
             shell.start()
             return True
