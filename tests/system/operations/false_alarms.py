@@ -3,7 +3,7 @@
 # area: operations
 # summary: Growing, rolling restarts and refused writes raise no problem and no false event, on 2 GB too; shrinking does
 # needs: root ip unshare nsenter
-# takes: 2m
+# takes: 1m
 """Does routine work on a mesh with default flags, and watches `skein doctor` and `skein events` throughout.
 
 While a node restarts, it may be down or no voter yet, and the quorum may be at risk. Nothing else may be
@@ -12,6 +12,7 @@ reported.
 
 import json
 import re
+import time
 from collections import Counter
 from typing import Any
 
@@ -91,6 +92,7 @@ def restart(mesh: Mesh, node: Node) -> None:
     until(f"{node.name} can stop", lambda: observer.skein("doctor", f"--can-stop={node.name}", "--timeout=30s"))
     earlier = Counter((it["subject"], it["message"]) for it in events(observer))
     surveys = Traffic("surveys", lambda: problems(observer), 0.2)
+    stopped_ms = time.time() * 1000
     node.restart()
     mesh.wait_until_synced()
     until("it knows every node", lambda: len(node.json("status")["nodes"]) == len(mesh.nodes))
@@ -102,7 +104,14 @@ def restart(mesh: Mesh, node: Node) -> None:
         allowed |= {"quorum-at-risk store", f"voter-unhealthy {node.name}"}
     seen = {problem for it in surveys.outcomes for problem in it.result}
     check_equal(f"further problems while {node.name} restarts", seen - allowed, set())
-    check_events(events(observer), earlier, node, allowed)
+
+    def current_events() -> list[Any] | None:
+        """The server caches the nodes' events for a few seconds."""
+        rows = events(observer)
+        starts = [it["time_ms"] for it in rows if (it["subject"], it["message"]) == (node.name, "started")]
+        return rows if max(starts, default=0) >= stopped_ms else None
+
+    check_events(until("its start is an event", current_events), earlier, node, allowed)
     passed(f"the restart of {node.name} raises no false problem or event")
 
 

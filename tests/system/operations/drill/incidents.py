@@ -165,9 +165,10 @@ def full_store(bed: Testbed) -> Batch:
 
 def little_memory(bed: Testbed) -> Batch:
     incidents = [
-        Incident("the store outgrows the memory", "quota-exceeds-memory", "n2", faults.outgrown_memory(bed, bed.n2)),
         Incident("a server keeps crashing", "node-crashing", "n2", faults.crash_loop(bed.n2)),
         Incident("an agent keeps crashing", "node-crashing", "a1", faults.crash_loop(bed.a1), agent=bed.a1),
+        # Last, because it is unknown while its node restarts.
+        Incident("the store outgrows the memory", "quota-exceeds-memory", "n2", faults.outgrown_memory(bed, bed.n2)),
     ]
     return Batch("too little memory", incidents, bed.mesh.servers)
 
