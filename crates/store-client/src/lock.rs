@@ -36,7 +36,7 @@ pub struct Lock {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockLost {
-    /// Only a tenth of the TTL is left.
+    /// Only a tenth of the last renewal's TTL is left.
     #[error("its lease was not renewed in time")]
     NotRenewed,
     /// A client removed the lock, so it may already have another holder.
@@ -265,10 +265,15 @@ fn record(loss: &watch::Sender<Option<LockLost>>, cause: LockLost) {
     });
 }
 
-/// Waits for the last tenth of the TTL, which allows for scheduling delays and clock drift.
+/// Waits for the last tenth of the TTL, which allows for scheduling delays and clock drift. Each
+/// renewal has its own TTL, and may move that time in either direction.
 async fn expiring(lease: &Lease) {
-    let limit = lease.ttl() * 9 / 10;
-    while lease.renewal().age() < limit {
-        lease.renewal().sleep_until_age(limit).await;
+    loop {
+        let (renewed, renewal) = (lease.renewed(), lease.renewal());
+        tokio::select! {
+            biased;
+            () = renewed => {}
+            () = renewal.sleep_until_age(renewal.ttl * 9 / 10) => return,
+        }
     }
 }

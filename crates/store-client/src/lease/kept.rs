@@ -47,7 +47,8 @@ impl Lease {
         self.id
     }
 
-    /// The TTL, which the store may have raised to its minimum.
+    /// The TTL in the store's last response. The store may have raised it to its minimum, and may
+    /// renew a lease of over 60 s for a shorter time while its disks are slow.
     pub fn ttl(&self) -> Duration {
         self.renewal().ttl
     }

@@ -19,6 +19,7 @@ const CLOCK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Deadline {
     /// When the grant or the last acknowledged keep-alive was sent.
     pub(super) sent: Duration,
+    /// From the response to it, which may promise less than the grant did.
     pub(super) ttl: Duration,
 }
 

@@ -3,7 +3,7 @@
 //! The command stays in the process group of `skein lock`, where the terminal treats it as usual.
 //! The guard moves to a session of its own, so that Ctrl-Z and signals to that group miss it.
 //!
-//! One pipe brings the send time of each acknowledged keep-alive, and closing it stops the command.
+//! One pipe brings the deadline of each acknowledged keep-alive, and closing it stops the command.
 //! Another returns the wait status of a command that ended by itself.
 
 use std::ffi::OsString;
@@ -87,12 +87,10 @@ impl Guard {
         })
     }
 
-    /// If this fails, the earlier deadline stays, which is safe.
+    /// If this fails, the previous deadline stays, which the store still guarantees.
     pub(super) fn extend(&mut self, deadline: Deadline) {
-        if let (Some(pipe), Ok(sent)) =
-            (&mut self.renewals, u64::try_from(deadline.sent.as_nanos()))
-        {
-            let _ = pipe.write_all(&sent.to_be_bytes());
+        if let Some(pipe) = &mut self.renewals {
+            let _ = send(pipe, deadline);
         }
     }
 
@@ -157,21 +155,64 @@ async fn run(setup: Setup, command: &[OsString]) -> io::Result<()> {
     }
     let mut child = Child::spawn(&Launcher::default(), command, false)?;
     rustix::process::setsid()?;
-    loop {
-        tokio::select! {
-            biased;
-            // Small writes to a pipe are atomic, so a cancelled read has consumed nothing.
-            sent = renewals.read_u64() => match sent {
-                Ok(sent) => deadline.sent = Duration::from_nanos(sent),
-                Err(_) => break,
-            },
-            () = sleep_until(deadline.terminate_at()) => break,
-            status = child.supervise(&signals) => {
-                let _ = status.and_then(|it| report.write_all(&it.into_raw().to_be_bytes()));
-                break;
-            }
+    tokio::select! {
+        biased;
+        () = follow(&mut renewals, &mut deadline) => {}
+        status = child.supervise(&signals) => {
+            let _ = status.and_then(|it| report.write_all(&it.into_raw().to_be_bytes()));
         }
     }
     descendants.stop(deadline.kill_at(now())).await;
     Ok(())
+}
+
+/// Small writes to a pipe are atomic, so a cancelled [`receive`] has consumed nothing.
+fn send(renewals: &mut PipeWriter, Deadline { sent, ttl }: Deadline) -> io::Result<()> {
+    let nanos = [sent, ttl].map(|it| u64::try_from(it.as_nanos()).unwrap_or(0).to_be_bytes());
+    renewals.write_all(nanos.as_flattened())
+}
+
+async fn receive(renewals: &mut pipe::Receiver) -> io::Result<Deadline> {
+    let mut nanos = [[0; 8]; 2];
+    renewals.read_exact(nanos.as_flattened_mut()).await?;
+    let [sent, ttl] = nanos.map(|it| Duration::from_nanos(u64::from_be_bytes(it)));
+    Ok(Deadline { sent, ttl })
+}
+
+/// Keeps `deadline` current, and returns when the command must be stopped.
+async fn follow(renewals: &mut pipe::Receiver, deadline: &mut Deadline) {
+    loop {
+        tokio::select! {
+            biased;
+            received = receive(renewals) => match received {
+                Ok(received) => *deadline = received,
+                Err(_) => return,
+            },
+            () = sleep_until(deadline.terminate_at()) => return,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_renewal_with_a_shorter_ttl_stops_the_command_sooner() {
+        let (reader, mut writer) = io::pipe().unwrap();
+        let mut renewals = pipe::Receiver::from_owned_fd(reader.into()).unwrap();
+        let [mut deadline, shorter] = [3_600_000, 100].map(|millis| Deadline {
+            sent: now(),
+            ttl: Duration::from_millis(millis),
+        });
+        send(&mut writer, shorter).unwrap();
+        let stopped = timeout(
+            Duration::from_secs(60),
+            follow(&mut renewals, &mut deadline),
+        );
+        stopped.await.expect("the guard stops the command");
+        assert_eq!((deadline.sent, deadline.ttl), (shorter.sent, shorter.ttl));
+    }
 }

@@ -1,9 +1,11 @@
 //! Leases while all disks stall.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use store_api::etcdserverpb::LeaseKeepAliveRequest;
-use store_sim::{until, wait_for};
+use store_client::{Client, ClientOptions, LockLost};
+use store_sim::{Flow, Machine, network, until, wait_for};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::harness::{Mesh, Node};
@@ -130,6 +132,45 @@ fn a_renewal_during_a_stall_survives_the_loss_of_the_leader() {
 #[test]
 fn a_renewal_during_a_stall_survives_a_power_loss_on_all_nodes() {
     store_sim::run(1, lose_power_after_a_renewal(3));
+}
+
+#[test]
+fn a_lock_is_given_up_within_the_shorter_ttl_of_a_renewal_that_was_lost() {
+    const TTL: Duration = Duration::from_secs(300);
+    store_sim::run(1, async {
+        let mut mesh = Mesh::form(3).await;
+        let (leader, holder) = (mesh.leader().await, Machine::at_next_address());
+        let endpoint = mesh.node(leader).client.to_string();
+        let first = holder.spawn(async {
+            let client = Client::new([endpoint], ClientOptions::default()).unwrap();
+            Arc::new(client.lock("l").ttl(TTL).await.unwrap())
+        });
+        let first = first.await.unwrap();
+        let lock = Arc::clone(&first);
+        let lost = holder.spawn(async move { lock.lost().await });
+
+        // The renewal is due after a fifth of the TTL. Behind these writes, it reaches no follower.
+        sleep(TTL / 5 - Duration::from_secs(3)).await;
+        set_stalled(&mesh, true);
+        for _ in 0..3 {
+            let client = mesh.client(leader);
+            tokio::spawn(async move { client.keys().put("other", "").await });
+            sleep(Duration::from_millis(500)).await;
+        }
+        let is_shortened = async || (first.lease().ttl() < TTL).then_some(());
+        until("a provisional renewal", is_shortened).await;
+        network().set_flow(holder.ip(), mesh.machine(leader).ip(), Flow::Held);
+        mesh.machine(leader).cut_power();
+        mesh.kill(leader);
+        set_stalled(&mesh, false);
+
+        sleep(TTL / 2).await;
+        assert!(!lost.is_finished(), "the lease is still guaranteed");
+        let second = mesh.client(mesh.leader().await).lock("l").await.unwrap();
+        assert!(lost.is_finished(), "the lock has two holders");
+        assert_eq!(lost.await.unwrap(), LockLost::NotRenewed);
+        assert!(second.token() > first.token());
+    });
 }
 
 #[test]
