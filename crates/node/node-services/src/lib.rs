@@ -7,6 +7,7 @@
 //! | `ids`, `instances` | The instances on this node: probing and draining them |
 //! | `sessions`, `statics` | Their sources: `skein run` and the config |
 //! | `registration`, `registrar` | Writing them to the store: the server's side and the node's |
+//! | `cut_off`, `orphans` | The leader keeps those of agents that reach no server, and deletes those of removed nodes |
 //! | `health`, `catalog`, `dns` | The instances of all nodes, and their names |
 //! | `settings` | The variables and files of instances, and their restarts |
 //! | `restart` | Taking the requests of `skein restart` |
@@ -20,6 +21,7 @@
 
 pub mod catalog;
 pub mod certificates;
+pub mod cut_off;
 mod dns;
 pub mod forward;
 pub mod health;

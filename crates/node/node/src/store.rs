@@ -179,6 +179,7 @@ async fn serve_until_disk_fails(node: &Node, ports: &Ports, store: &Store, shutd
                 let (feed, selective) =
                     tasks::start_feed(node, &server, shutdown, &mut ports.registry());
                 let relay = tasks::start_relay(node, store, shutdown, &mut ports.registry());
+                tasks::start_instance_renewal(node, &authority);
                 let registration = RegistrationService {
                     authority: authority.clone(),
                     config: config.clone(),

@@ -37,8 +37,10 @@ use node_proxy::reconcile::Reconciler;
 use node_proxy::tickets;
 use node_proxy::tickets::rotation::TicketRotation;
 use node_services::certificates::Issuer;
+use node_services::cut_off::CutOffAgents;
 use node_services::oidc::{self, SessionService};
 use node_services::restart::RestartPart;
+use node_trust::identity::authority::Authority;
 use node_trust::identity::keeper::{Keeper, Source};
 use node_trust::identity::own_record;
 use node_trust::records::{self, Records};
@@ -154,6 +156,17 @@ pub(crate) fn start_oidc(node: &Node, server: &StoreServer) -> OidcSessionsServe
     let sessions = oidc::serve_server(node.data_plane.realms.clone(), service.clone());
     node.tasks.spawn("OIDC sessions", sessions);
     OidcSessionsServer::new(service)
+}
+
+/// Keeps the instances of agents registered while those reach no client port.
+pub(crate) fn start_instance_renewal(node: &Node, authority: &Authority) {
+    let agents = CutOffAgents {
+        authority: authority.clone(),
+        config: node.config_cache.clone(),
+        peers: node.gossip.peers(),
+        certificates: node.data_plane.service_tls.clone(),
+    };
+    node.tasks.spawn("instance renewal", agents.run());
 }
 
 /// Starts the feed for agents, and returns its services.
