@@ -8,6 +8,7 @@ mod full_disk;
 mod key_history;
 mod kv;
 mod lock;
+mod lost_log;
 mod quorum;
 mod render;
 mod reverted;
