@@ -158,6 +158,70 @@ fn a_node_restarted_without_quorum_serves_and_reports_no_quorum() {
     assert!(serves(&mesh.nodes[0]) && serves(&mesh.nodes[1]));
 }
 
+/// Kills all nodes right after a config change, which none may have saved as committed yet.
+fn crash_right_after_apply(mesh: &mut Mesh) -> Upstream {
+    let upstream = upstream(mesh);
+    mesh.apply(&upstream.config());
+    for node in &mut mesh.nodes {
+        node.kill();
+    }
+    upstream
+}
+
+/// Starts a second node. With a quorum, the acknowledged config must be back on both.
+fn assert_config_returns_with_a_quorum(mesh: &mut Mesh) {
+    mesh.nodes[0].start();
+    for node in &mesh.nodes[..2] {
+        until("the store has the config", || {
+            let read = node.skein(&["get", "/skein/config/", "--prefix"]);
+            read.stdout.contains("Cluster/all")
+        });
+        until("the node serves it", || serves(node));
+    }
+}
+
+#[test]
+fn a_crash_right_after_apply_loses_no_config_and_keeps_what_was_saved() {
+    real_timeouts();
+    let mut mesh = Mesh::start(3);
+    let _upstream = crash_right_after_apply(&mut mesh);
+    let saved = std::fs::read_to_string(mesh.nodes[1].data.join("last-known-good.json"));
+    mesh.nodes[1].start();
+    let alone = &mesh.nodes[1];
+    until("the store is open, without a quorum", || {
+        let status = alone.status();
+        status.is_some_and(|status| status["has_quorum"] == false)
+            && alone.skein(&["get", "/", "--prefix", "--local"]).code == 0
+    });
+    // The store may be behind the file, and must not take the proxy back.
+    if saved.is_ok_and(|saved| saved.contains("Cluster/all")) {
+        until("the node serves its last-known-good config", || {
+            serves(alone)
+        });
+    }
+    let refused = alone.skein(&["put", "k", "v", "--timeout", "15s"]).exits(1);
+    assert!(refused.stderr.contains("no leader"), "{}", refused.stderr);
+    assert_config_returns_with_a_quorum(&mut mesh);
+}
+
+#[test]
+fn a_crash_right_after_apply_loses_no_config_despite_a_damaged_last_known_good_file() {
+    real_timeouts();
+    let mut mesh = Mesh::start(3);
+    let _upstream = crash_right_after_apply(&mut mesh);
+    let file = mesh.nodes[1].data.join("last-known-good.json");
+    std::fs::write(&file, "nonsense").unwrap();
+    mesh.nodes[1].start();
+    let path = file.display().to_string();
+    until("the node runs, and names the file", || {
+        mesh.nodes[1].status().is_some() && mesh.nodes[1].log().contains(&path)
+    });
+    assert_config_returns_with_a_quorum(&mut mesh);
+    until("the file is rewritten", || {
+        std::fs::read_to_string(&file).is_ok_and(|saved| saved.contains("Cluster/all"))
+    });
+}
+
 #[test]
 fn losing_the_quorum_is_reported_and_does_not_disturb_traffic() {
     real_timeouts();
