@@ -29,7 +29,7 @@ SMALL_MEMORY_BYTES = 1960 << 20
 # These are true of a busy test machine.
 OF_THE_MACHINE = {"slow-fsync", "slow-link"}
 # The events of a restart, apart from those of problems.
-OF_A_RESTART = re.compile(r"started|stopped|was elected leader .*|does not count as a voter: .*|counts as a voter again")
+OF_A_RESTART = re.compile(r"started|stopped|was elected .*|does not count as a voter: .*|counts as a voter again")
 
 
 def problems(server: Node) -> set[str]:
