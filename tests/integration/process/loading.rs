@@ -3,6 +3,7 @@
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::mpsc;
 
 use crate::harness::{Mesh, Node, WAIT_TIMEOUT, real_timeouts, until};
 
@@ -27,8 +28,8 @@ impl HeldLoad {
     }
 }
 
-/// The socket on which a node notifies its service manager.
-struct Manager(UnixDatagram);
+/// The messages that a node sends to its service manager.
+struct Manager(mpsc::Receiver<Vec<u8>>);
 
 impl Manager {
     fn start(node: &mut Node) -> Self {
@@ -39,17 +40,25 @@ impl Manager {
         node.start_after(&format!(
             "export NOTIFY_SOCKET={path} WATCHDOG_USEC=2000000"
         ));
-        Self(socket)
+        let (sender, messages) = mpsc::channel();
+        // A full socket would block the node.
+        std::thread::spawn(move || {
+            let mut message = [0; 512];
+            while let Ok(length) = socket.recv(&mut message) {
+                let _ = sender.send(message[..length].to_vec());
+            }
+        });
+        Self(messages)
     }
 
     /// Waits for a message, which must precede the readiness signal unless it is that.
     fn expect(&self, wanted: &str) {
-        let mut message = [0; 512];
         until(wanted, || {
-            let length = self.0.recv(&mut message).expect(wanted);
-            let is_wanted = message[..length].starts_with(wanted.as_bytes());
-            assert!(is_wanted || !message.starts_with(b"READY=1"), "too early");
-            is_wanted
+            self.0.try_iter().any(|message| {
+                let is_wanted = message.starts_with(wanted.as_bytes());
+                assert!(is_wanted || !message.starts_with(b"READY=1"), "too early");
+                is_wanted
+            })
         });
     }
 }
@@ -79,7 +88,9 @@ fn a_restarted_server_passes_no_gate_until_its_store_is_open() {
     assert!(!can_stop(leader, &next.name));
     for asked in [&*leader, &*next, &*restarted] {
         until("the new process is seen", || {
-            let status = asked.status().unwrap();
+            let Some(status) = asked.status() else {
+                return false;
+            };
             let mut nodes = status["nodes"].as_array().unwrap().iter();
             let row = nodes.find(|it| it["name"] == *restarted.name).unwrap();
             assert_ne!(row["state"], "SYNCED");
@@ -87,6 +98,7 @@ fn a_restarted_server_passes_no_gate_until_its_store_is_open() {
             row["state"] == "STALE" && row["voter_error"] == "its store is still opening"
         });
     }
+    assert!(manager.0.try_iter().all(|it| !it.starts_with(b"READY=1")));
     for _ in 0..2 {
         manager.expect("EXTEND_TIMEOUT_USEC=");
         manager.expect("WATCHDOG=1");
@@ -94,7 +106,6 @@ fn a_restarted_server_passes_no_gate_until_its_store_is_open() {
 
     load.release();
     manager.expect("READY=1");
-    drop(manager);
     until("the next server can stop", || can_stop(leader, &next.name));
     mesh.wait_synced();
 }
