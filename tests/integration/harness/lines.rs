@@ -1,6 +1,6 @@
 //! Reads the output of a long-running command, such as a watch, line by line.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 
@@ -17,10 +17,22 @@ impl Lines {
     pub(crate) fn spawn(command: &mut Command) -> Self {
         let spawned = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
         let mut child = spawned.expect("the command starts");
-        let stdout = BufReader::new(child.stdout.take().expect("piped"));
+        let stdout = child.stdout.take().expect("piped");
+        Self::read(child, stdout)
+    }
+
+    /// Like [`Self::spawn`], but with the lines of standard error too.
+    pub(crate) fn spawn_with_errors(mut command: Command) -> Self {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        command.stderr(writer.try_clone().expect("a copy"));
+        let child = command.stdout(writer).spawn();
+        Self::read(child.expect("the command starts"), reader)
+    }
+
+    fn read(child: Child, output: impl Read + Send + 'static) -> Self {
         let (sender, lines) = channel();
         std::thread::spawn(move || {
-            for line in stdout.lines().map_while(Result::ok) {
+            for line in BufReader::new(output).lines().map_while(Result::ok) {
                 if sender.send(line).is_err() {
                     return;
                 }

@@ -1,7 +1,7 @@
 //! Registered endpoints: every node uses them while their lease is alive, and across a restart.
 
 use crate::harness::skein::command;
-use crate::harness::{Lines, Mesh, Upstream, get, real_timeouts, until};
+use crate::harness::{Lines, Mesh, SecureMesh, Upstream, get, real_timeouts, until};
 
 const CONFIG: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n\
      kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes: [{ to: shop, retry: { times: 0 } }]\n---\n\
@@ -97,4 +97,38 @@ fn a_registered_endpoint_serves_on_every_node_until_it_deregisters() {
         revision,
         "no config changed"
     );
+}
+
+#[test]
+fn the_command_waits_for_its_node_but_not_for_a_permission() {
+    real_timeouts();
+    let mut mesh = SecureMesh::start(1);
+    let [admin, viewer] = ["admin", "viewer"].map(|role| mesh.login(role));
+    let line = ["register", "shop", "127.0.0.1:8000", "--id", "one"];
+    let plaintext = format!("--endpoints=http://{}", mesh.nodes[0].address(2379));
+    for (mut command, flag, cause) in [
+        (viewer.command(), "--ttl=10s", "permission denied"),
+        (command(), &plaintext, "speaks TLS"),
+    ] {
+        command.args(line).arg(flag);
+        let mut refused = Lines::spawn_with_errors(command);
+        let output = refused.rest().concat();
+        assert!(output.contains(cause), "{output}");
+        assert_eq!(refused.ended().code(), Some(1), "{output}");
+    }
+
+    mesh.nodes[0].stop();
+    let [patient, mut stopped] = [(); 2].map(|()| {
+        let mut command = admin.command();
+        command.args(line);
+        Lines::spawn_with_errors(command)
+    });
+    for lines in [&patient, &stopped] {
+        let report = lines.next();
+        assert!(report.ends_with("; retrying"), "{report}");
+    }
+    stopped.terminate();
+    assert!(stopped.ended().success());
+    mesh.nodes[0].start();
+    while patient.next() != "registered as /skein/endpoints/default/shop/one" {}
 }

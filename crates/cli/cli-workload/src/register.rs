@@ -16,7 +16,15 @@ use proxy_config::check_registration;
 use serde::Serialize;
 use store_api::etcdserverpb::PutRequest;
 use store_client::outage::retry;
-use store_client::{Client, ClientError, Lease};
+use store_client::{Client, ClientError, Lease, Tried};
+
+/// Parts of the errors of a TLS handshake that no retry can fix.
+const TLS_MISMATCHES: [&str; 4] = [
+    "the port speaks ",
+    "TLS handshake rejected",
+    "signed by a CA that is not trusted",
+    "certificate is not valid for",
+];
 
 /// Register a service endpoint for as long as this command runs
 #[derive(Debug, clap::Args)]
@@ -26,7 +34,8 @@ Examples:
   skein register web 10.0.0.7:8000 --weight 2 --zone b --label version=v2 --ttl 30s
 
 Every Cluster with `service: web` uses the endpoint. The registration is a key bound to a lease, so
-it expires if this machine fails. Any etcd client can register an endpoint in the same way.")]
+it expires if this machine fails. Any etcd client can register an endpoint in the same way. While the
+store is unavailable, the command keeps trying.")]
 pub struct Register {
     /// Service name, as referenced by a Cluster's `service` field
     service: String,
@@ -137,7 +146,20 @@ impl MeshCommand for Register {
         let register = || put_with_lease(session.store(), &key, &value, self.ttl);
         let report_outage = outage::reporter(session.store(), output.format());
         let mut terminated = pin!(lifecycle::terminate_signal());
-        let mut lease = Box::pin(register()).await?;
+        let first_attempt = || async {
+            match register().await {
+                Err(error) if is_tls_mismatch(&error) => Ok(Err(error)),
+                result => result.map(Ok),
+            }
+        };
+        let mut lease = tokio::select! {
+            result = Box::pin(retry(first_attempt, &report_outage)) => result??,
+            signal = &mut terminated => {
+                let signal = signal.map_err(failed_to_listen)?;
+                output.note(&format!("{signal}: stopped before the endpoint was registered"));
+                return Ok(());
+            }
+        };
         let signal = loop {
             output.stream(&Registered {
                 key: &key,
@@ -159,14 +181,23 @@ impl MeshCommand for Register {
             };
             lease = next;
         };
-        let signal = signal.map_err(|error| {
-            CommandError::failed(format!("failed to listen for signals: {error}"))
-        })?;
+        let signal = signal.map_err(failed_to_listen)?;
         // Revoking the lease deletes the key immediately.
         lease.revoke().await?;
         output.note(&format!("{signal}: deregistered"));
         Ok(())
     }
+}
+
+fn failed_to_listen(error: io::Error) -> CommandError {
+    CommandError::failed(format!("failed to listen for signals: {error}"))
+}
+
+/// Whether every endpoint is up, but needs other TLS settings. The client counts that as an outage,
+/// and gives the cause only as text.
+fn is_tls_mismatch(error: &ClientError) -> bool {
+    let is_mismatch = |it: &Tried| TLS_MISMATCHES.iter().any(|text| it.reason.contains(text));
+    matches!(error, ClientError::Unavailable { tried } if tried.iter().all(is_mismatch) && !tried.is_empty())
 }
 
 async fn put_with_lease(
