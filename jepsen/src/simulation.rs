@@ -8,6 +8,7 @@ mod episode;
 mod fault;
 mod key_history;
 mod lease_holder;
+mod lock_holder;
 mod reverts;
 mod scenario;
 mod server;
@@ -35,8 +36,9 @@ const LIBRARY: &str = concat!(
     include_str!("../../crates/mesh/mesh-gossip/examples/simulation/seed.c"),
     include_str!("simulation/clock.c")
 );
-/// Virtual time stops while a task spins, so only a limit on CPU time ends such a run.
-const CPU_SECONDS_MAX: u64 = 30;
+/// Virtual time stops while a task spins, so only a limit on CPU time ends such a run. One that
+/// waits for the longest TTL of a lock takes up to a third of this.
+const CPU_SECONDS_MAX: u64 = 90;
 
 /// The options of `simulate`.
 #[derive(Debug, clap::Args)]

@@ -11,11 +11,12 @@ use super::cluster::{Cluster, RECOVERY_TIMEOUT, client, pick, write};
 use super::fault::{Fault, Kind, remove_spare};
 use super::lease_holder::LeaseHolder;
 
-/// Draws faults, holds them for a while, and ends them. Returns whether it has waited for the cluster
+/// Begins faults, holds them for a while, and ends them. Returns whether it has waited for the cluster
 /// to settle, which is the next episode's `is_settled`.
 pub(super) async fn run(
     cluster: &Cluster,
     holder: &LeaseHolder,
+    kinds: Vec<Kind>,
     is_settled: bool,
     rng: &mut SmallRng,
 ) -> anyhow::Result<bool> {
@@ -26,7 +27,7 @@ pub(super) async fn run(
         faults: Vec::new(),
     };
     let mut transfers = Vec::new();
-    for kind in draw_kinds(is_settled, rng) {
+    for kind in kinds {
         let fault = Fault::aim(kind, cluster, rng);
         transfers.extend(fault.begin(cluster).await?);
         episode.faults.push(fault);
@@ -67,7 +68,7 @@ pub(super) async fn run(
     Ok(true)
 }
 
-fn draw_kinds(is_settled: bool, rng: &mut SmallRng) -> Vec<Kind> {
+pub(super) fn draw_kinds(is_settled: bool, rng: &mut SmallRng) -> Vec<Kind> {
     let (mut kinds, count) = (Vec::new(), pick(rng, [1, 1, 2, 2, 3]));
     // A revert is like a lost disk: together with another fault, it may lose acknowledged writes.
     while kinds.len() < count && kinds != [Kind::Revert] {

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use parking_lot::Mutex;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 use store_api::etcdserverpb::LeaseGrantRequest;
 use store_client::Client;
 use store_mvcc::Image;
@@ -14,7 +16,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::cluster::{Cluster, client};
 
 const TTL: Duration = Duration::from_secs(5);
-const LONG_TTL: Duration = Duration::from_secs(60);
+/// Up to this TTL, every renewal must promise all of it.
+const SHORT_TTL_SECONDS_MAX: u64 = 60;
+pub(super) const TTL_SECONDS_MAX: u64 = 600;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) struct LeaseHolder {
@@ -46,23 +50,41 @@ impl Responses {
 pub(super) struct Renewal {
     id: i64,
     sent: Instant,
+    /// How long the lease must last from then on.
+    ttl: Duration,
 }
 
 impl Renewal {
+    /// Renews another lease in each second until `end`. A third of them are long.
+    pub(super) fn each_second(end: Duration, client: &Client, seed: u64) -> JoinSet<Option<Self>> {
+        let mut rng = SmallRng::seed_from_u64(!seed);
+        let renewal = |delay| {
+            let seconds = if rng.random_ratio(1, 3) {
+                rng.random_range(SHORT_TTL_SECONDS_MAX + 1..=TTL_SECONDS_MAX)
+            } else {
+                SHORT_TTL_SECONDS_MAX
+            };
+            Self::after(Duration::from_secs(delay), seconds, client.clone())
+        };
+        (2..end.as_secs()).map(renewal).collect()
+    }
+
     /// Grants a lease, and renews it after `delay`. Returns `None` if a fault prevents that.
-    pub(super) async fn after(delay: Duration, client: Client) -> Option<Self> {
+    async fn after(delay: Duration, seconds: u64, client: Client) -> Option<Self> {
         let request = LeaseGrantRequest {
-            ttl: LONG_TTL.as_secs().cast_signed(),
+            ttl: seconds.cast_signed(),
             id: 0,
         };
         let id = client.lease_grant(request).await.ok()?.id;
         sleep(delay).await;
         let sent = Instant::now();
-        client
-            .lease_keep_alive(id)
-            .await
-            .ok()
-            .map(|_| Self { id, sent })
+        let promised = client.lease_keep_alive(id).await.ok()?;
+        let ttl = if seconds <= SHORT_TTL_SECONDS_MAX {
+            Duration::from_secs(seconds)
+        } else {
+            promised
+        };
+        Some(Self { id, sent, ttl })
     }
 
     /// Checks that it will last for its TTL. Lease time runs no faster than the clock, so this need
@@ -73,8 +95,9 @@ impl Renewal {
             .map_or(0, |it| it.remaining_ms(image.meta().lease_clock_ms));
         let (age, left) = (self.sent.elapsed(), Duration::from_millis(left));
         ensure!(
-            age + left >= LONG_TTL,
-            "a lease that was renewed {age:?} ago has only {left:?} of {LONG_TTL:?} left"
+            age + left >= self.ttl,
+            "a lease that was renewed {age:?} ago has only {left:?} of {:?} left",
+            self.ttl
         );
         Ok(())
     }

@@ -12,13 +12,12 @@ use rand::{RngExt, SeedableRng};
 use store_api::etcdserverpb::{CompactionRequest, PutRequest};
 use store_client::{Client, ClientError};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::cluster::{Cluster, LONG_DEADLINE, client, pick};
 use super::key_history::{Compared, HistoryClient};
 use super::lease_holder::{LeaseHolder, Renewal};
-use super::{episode, reverts};
+use super::{episode, lock_holder, reverts};
 use crate::access::{Access, Cli};
 use crate::clock::Clock;
 use crate::results::{check_histories, join_workloads};
@@ -39,11 +38,12 @@ pub(super) async fn run(seed: u64) -> anyhow::Result<Compared> {
         reverts::run(&cluster, rng).await?;
         return Ok(Compared::default());
     }
+    if seed % 32 == 2 {
+        Box::pin(lock_holder::run(&cluster, rng)).await?;
+        return Ok(Compared::default());
+    }
     let holder = LeaseHolder::start(&cluster).await?;
-    let renewer = client(&cluster.servers);
-    let renewals: JoinSet<_> = (2..WORKLOADS_END.as_secs())
-        .map(|delay| Renewal::after(Duration::from_secs(delay), renewer.clone()))
-        .collect();
+    let renewals = Renewal::each_second(WORKLOADS_END, &client(&cluster.servers), seed);
     let (heal, healed) = watch::channel(None);
     let context = context(&cluster, seed, healed);
     let counted = tokio::spawn(count(client(&cluster.servers), context.clone()));
@@ -69,7 +69,8 @@ pub(super) async fn run(seed: u64) -> anyhow::Result<Compared> {
     sleep(WARM_UP).await;
     let mut is_settled = true;
     while context.clock.now() < FAULTS_END {
-        is_settled = episode::run(&cluster, &holder, is_settled, rng).await?;
+        let kinds = episode::draw_kinds(is_settled, rng);
+        is_settled = episode::run(&cluster, &holder, kinds, is_settled, rng).await?;
         if rng.random_bool(0.1) {
             compact(&cluster, &context);
         }

@@ -58,7 +58,6 @@ impl Edn<()> for Input {
 /// A lease, and until when it is guaranteed to be valid.
 struct Lease {
     id: i64,
-    ttl: Duration,
     valid_until: Duration,
     /// The client for renewals.
     client: RecordingClient,
@@ -68,8 +67,8 @@ impl Lease {
     async fn renew(&mut self, context: &TestContext) {
         let invoked = context.clock.now();
         let renewed = self.client.client().lease_keep_alive(self.id).await;
-        if renewed.is_ok() {
-            self.valid_until = invoked + self.ttl;
+        if let Ok(ttl) = renewed {
+            self.valid_until = invoked + ttl;
         }
     }
 }
@@ -122,7 +121,6 @@ async fn run_client(
             let ttl = Duration::from_secs(granted.ttl.unsigned_abs());
             let mut lease = Lease {
                 id: granted.id,
-                ttl,
                 valid_until: invoked + ttl,
                 // The lease must survive while the first node does not respond.
                 client: second.unwrap_or(&process.store).clone(),
