@@ -54,9 +54,6 @@ pub const ENTRY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 const DIR_NAME: &str = "wal";
 
-/// Distinguishes a directory that never had a log from one that lost it.
-const CREATED_FILE: &str = "log-begun";
-
 /// The bounds of [`WalOptions::segment_bytes`].
 const SEGMENT_BYTES: Range<u64> = 4096..(1 << 30) + 1;
 
@@ -141,7 +138,7 @@ impl Wal {
         durable::create_dir(&dir).map_err(io_error("create", &dir))?;
         // The previous process may have died before the directory entries were durable.
         atomic_file::sync_dir(&dir).map_err(io_error("sync", &dir))?;
-        let created_marker = data_dir.path().join(CREATED_FILE);
+        let created_marker = data_dir.path().join(writer::CREATED_FILE);
         let Recovery {
             log_index,
             active,
@@ -158,10 +155,7 @@ impl Wal {
             }
             None => create_first_segment(&dir, &options).map_err(io_error("write", &dir))?,
         };
-        if !created_marker.exists() {
-            atomic_file::replace(&created_marker, b"")
-                .map_err(io_error("write", &created_marker))?;
-        }
+        check_marker(&created_marker, &dir, active.segment.number)?;
         let summary = log_index.summary().clone();
         let shared = Arc::new(Shared::new(log_index));
         let disk = Arc::clone(&options.disk);
@@ -177,7 +171,8 @@ impl Wal {
             taken: None,
             finished_at: Instant::now(),
             failure: None,
-            _data_dir: data_dir.clone(),
+            data_dir: data_dir.clone(),
+            checked_at: Instant::now(),
         };
         writer.remove_purged().map_err(io_error("clean", &dir))?;
         let builder = thread::Builder::new().name("skein-wal".to_owned());
@@ -408,6 +403,18 @@ impl Drop for WriterThread {
             tracing::error!("the log writer panicked");
         }
     }
+}
+
+fn check_marker(marker: &Path, dir: &Path, newest_segment: u64) -> Result<(), WalError> {
+    if !marker.exists() {
+        return atomic_file::replace(marker, b"").map_err(io_error("write", marker));
+    }
+    let recorded = std::fs::read_to_string(marker).ok();
+    if recorded.and_then(|it| it.parse().ok()) > Some(newest_segment) {
+        let reason = "its newest segment is gone".to_owned();
+        return Err(WalError::corrupt(dir, 0, reason));
+    }
+    Ok(())
 }
 
 fn create_first_segment(dir: &Path, options: &WalOptions) -> io::Result<Recovery> {

@@ -12,6 +12,7 @@ use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use planted::Bug;
 use tokio::time::Instant;
@@ -36,6 +37,13 @@ const SMALL_BATCH_BYTES: usize = 16 * 1024;
 
 /// The buffer capacity that is retained between batches, in bytes.
 const BUFFER_KEPT: usize = 256 * 1024;
+
+/// How often a busy writer checks that the older segments still exist.
+const OLDER_SEGMENTS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Distinguishes a directory that never had a log from one that lost it. After a loss, it holds the
+/// number of the newest segment.
+pub(super) const CREATED_FILE: &str = "log-begun";
 
 /// The segment that is being written.
 pub(super) struct ActiveSegment {
@@ -64,7 +72,13 @@ pub struct WalWriter {
     pub(super) finished_at: Instant,
     pub(super) failure: Option<Failure>,
     /// Keeps the directory locked until the last write is done.
-    pub(super) _data_dir: DataDir,
+    pub(super) data_dir: DataDir,
+    /// When the older segments were last found in place.
+    pub(super) checked_at: Instant,
+}
+
+fn is_displaced(segment: &Segment) -> bool {
+    location::is_displaced(&segment.file, &segment.path)
 }
 
 impl ActiveSegment {
@@ -118,7 +132,7 @@ impl WalWriter {
     pub(super) fn run(mut self) {
         while let Some(jobs) = self
             .shared
-            .take(|| self.failure.is_none() && self.is_lost())
+            .take(|| self.failure.is_none() && self.lost_segment().is_some())
         {
             self.complete(jobs);
         }
@@ -146,9 +160,11 @@ impl WalWriter {
 
     fn fail(&mut self, error: &io::Error) {
         // A missing directory also causes other errors.
-        let is_lost = error.kind() == io::ErrorKind::NotFound || self.is_lost();
+        let lost = self.lost_segment();
+        let is_lost = error.kind() == io::ErrorKind::NotFound || lost.is_some();
         let failure = if is_lost {
-            Failure::lost(&self.active.segment.path)
+            self.record_newest_segment();
+            Failure::lost(&lost.as_ref().unwrap_or(&self.active.segment).path)
         } else {
             Failure::new(error)
         };
@@ -160,12 +176,32 @@ impl WalWriter {
         self.shared.is_lost.send_replace(is_lost);
     }
 
-    fn is_lost(&self) -> bool {
-        location::is_displaced(&self.active.segment.file, &self.active.segment.path)
+    /// Keeps the next start from taking the remaining segments for the whole log.
+    fn record_newest_segment(&self) {
+        let marker = self.data_dir.path().join(CREATED_FILE);
+        let number = self.active.segment.number.to_string();
+        // Otherwise the path leads nowhere, or to another node's files.
+        if !self.data_dir.is_displaced()
+            && let Err(error) = atomic_file::replace(&marker, number.as_bytes())
+        {
+            tracing::warn!(%error, "failed to record the loss of the log");
+        }
     }
 
-    fn check_not_lost(&self) -> io::Result<()> {
-        if self.is_lost() {
+    /// The oldest segment that no longer has its name.
+    fn lost_segment(&self) -> Option<Arc<Segment>> {
+        let segments = Vec::from_iter(self.shared.lock().log_index.segments().cloned());
+        segments.into_iter().find(|it| is_displaced(it))
+    }
+
+    fn check_not_lost(&mut self, is_probe: bool) -> io::Result<()> {
+        let is_lost = if is_probe || self.checked_at.elapsed() >= OLDER_SEGMENTS_INTERVAL {
+            self.checked_at = Instant::now();
+            self.lost_segment().is_some()
+        } else {
+            is_displaced(&self.active.segment)
+        };
+        if is_lost {
             return Err(io::ErrorKind::NotFound.into());
         }
         Ok(())
@@ -195,7 +231,7 @@ impl WalWriter {
         if !batch.is_empty() {
             self.commit(&batch)?;
         }
-        self.check_not_lost()?;
+        self.check_not_lost(false)?;
         let mut written = jobs.iter().flat_map(|job| &job.records);
         if written.any(|queued| queued.record.kind == Kind::Purge) {
             self.remove_purged()?;
@@ -204,13 +240,13 @@ impl WalWriter {
     }
 
     /// Rewrites a zero after the last record, because a sync of clean pages may not reach the disk.
-    fn probe(&self) -> io::Result<()> {
+    fn probe(&mut self) -> io::Result<()> {
         let (disk, file) = (&self.options.disk, &self.active.segment.file);
         if self.active.has_space(1) {
             disk.write_all_at(file, &[0], self.active.position)?;
         }
         disk.sync_data(file)?;
-        self.check_not_lost()
+        self.check_not_lost(true)
     }
 
     /// Writes and syncs one batch, which must fit in the active segment.
@@ -287,7 +323,7 @@ impl WalWriter {
     /// Switches to a new segment that can hold a record of `record_bytes`.
     fn rotate(&mut self, record_bytes: u64) -> io::Result<()> {
         // A new segment would hide the loss, or overwrite one of another log.
-        self.check_not_lost()?;
+        self.check_not_lost(false)?;
         let number = self.active.segment.number + 1;
         let start = SegmentStart::new(number, &self.summary, self.batch);
         self.active = ActiveSegment::create(&self.dir, &self.options, &start, record_bytes)?;

@@ -52,6 +52,24 @@ async fn an_idle_log_notices_without_a_probe() {
     assert!(log.wal.failure().is_some());
 }
 
+#[tokio::test]
+async fn the_loss_of_any_one_segment_is_noticed_and_outlasts_a_restart() {
+    for position in 0..3 {
+        let log = Log::new();
+        for index in 0..3 {
+            log.append(index..index + 1, &"x".repeat(3000));
+        }
+        assert_eq!(log.segments().len(), 3);
+        fs::remove_file(&log.segments()[position]).unwrap();
+        tokio::time::timeout(TIMEOUT, log.wal.lost()).await.unwrap();
+        let reopened = log.reopen_with(small());
+        assert!(
+            matches!(reopened, Err(WalError::Corrupt { .. })),
+            "{position}"
+        );
+    }
+}
+
 #[test]
 fn rotation_purging_and_links_are_no_loss() {
     let temp = tempfile::tempdir().unwrap();
