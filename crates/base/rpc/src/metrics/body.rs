@@ -189,7 +189,7 @@ mod tests {
             metrics.unary_totals()
         };
         assert_eq!(respond(Status::resource_exhausted("no space")), (1, 0));
-        assert_eq!(respond(busy.clone()), (2, 1));
+        assert_eq!(respond(busy), (2, 1));
         assert_eq!(respond(Status::unavailable("no leader")), (3, 2));
     }
 }

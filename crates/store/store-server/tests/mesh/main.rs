@@ -43,6 +43,7 @@ mod members;
 mod metrics;
 #[cfg(test)]
 mod require_leader;
+#[cfg(test)]
 mod snapshots;
 #[cfg(test)]
 mod stalls;
