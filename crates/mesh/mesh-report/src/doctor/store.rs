@@ -44,7 +44,8 @@ pub(super) fn quorum(facts: &Facts) -> Check {
         if let Some(problem) = &node.voter_problem {
             let mut message = format!("does not count as a voter: {problem}");
             message.extend(node.error.iter().flat_map(|it| ["; ", it]));
-            let remedy = "check the peer ports, its disk and its log; stop no other server";
+            let remedy =
+                "check its peer and client ports, its disk and its log; stop no other server";
             match node.has_store_stopped {
                 // That is the problem.
                 true => check.advise(Outcome::Failure, Some(node), message, remedy),
