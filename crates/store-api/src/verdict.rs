@@ -12,6 +12,10 @@ use tonic::{ConnectError, Status};
 /// `InvalidArgument`.
 pub const CONFIG_REFUSED: &str = "skein: config refused";
 
+/// The prefix of every message with which a `KeyPolicy` refuses a write. The code is
+/// `ResourceExhausted` for its size limit, and otherwise `InvalidArgument`.
+pub const KEY_POLICY_REFUSED: &str = "skein: KeyPolicy/";
+
 /// The gRPC metadata key that states whether a failed write was proposed.
 pub const PROPOSED_KEY: &str = "skein-proposed";
 
