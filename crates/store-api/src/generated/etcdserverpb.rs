@@ -1095,6 +1095,7 @@ impl AlarmType {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod kv_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1455,6 +1456,7 @@ pub mod kv_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod watch_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1638,6 +1640,7 @@ pub mod watch_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod lease_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1989,6 +1992,7 @@ pub mod lease_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod cluster_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -2325,6 +2329,7 @@ pub mod cluster_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod maintenance_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -2772,6 +2777,7 @@ pub mod maintenance_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod auth_server {
     #![allow(missing_docs)]
     use std::sync::Arc;

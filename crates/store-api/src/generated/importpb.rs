@@ -192,6 +192,7 @@ pub struct ReadLeasesRequest {
     pub session: u64,
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod import_server {
     #![allow(missing_docs)]
     use std::sync::Arc;

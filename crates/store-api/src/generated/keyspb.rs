@@ -196,6 +196,53 @@ pub struct CheckResponse {
     #[prost(string, repeated, tag = "2")]
     pub unchecked_sizes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AnnotatedHistory {
+    #[prost(message, optional, tag = "1")]
+    pub history: ::core::option::Option<HistoryResponse>,
+    /// For each change, the message of its commit, or an empty string.
+    #[prost(string, repeated, tag = "2")]
+    pub messages: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// From this revision on, every key of the selection can be restored.
+    #[prost(int64, tag = "3")]
+    pub restorable_revision: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PartialRestore {
+    /// If keys are missing, its commit checks only the keys that it writes.
+    #[prost(message, optional, tag = "1")]
+    pub plan: ::core::option::Option<PlanRestoreResponse>,
+    /// The keys whose state at the target is unknown: the first 1,000, or 2 MiB.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub missing: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(uint64, tag = "3")]
+    pub missing_count: u64,
+    /// If not 0, keys that were deleted up to this revision may be missing too.
+    #[prost(int64, tag = "4")]
+    pub forgotten_revision: i64,
+    /// As in AnnotatedHistory.
+    #[prost(int64, tag = "5")]
+    pub restorable_revision: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AnnotatedCommit {
+    #[prost(message, optional, tag = "1")]
+    pub commit: ::core::option::Option<CommitRequest>,
+    /// The reason for the change, in at most 1,024 bytes.
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AnnotatedCommitResponse {
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    /// The message was not recorded, because the cluster version is below 0.6.
+    #[prost(bool, tag = "2")]
+    pub needs_upgrade: bool,
+    /// The number of keys that did not get the message, because no KeyPolicy keeps their history.
+    #[prost(uint64, tag = "3")]
+    pub keys_without_history: u64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EraseRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -327,6 +374,7 @@ pub struct Lock {
     pub waiters: u64,
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod keys_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -674,6 +722,7 @@ pub mod keys_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod previews_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -845,6 +894,261 @@ pub mod previews_client {
             let path = http::uri::PathAndQuery::from_static("/keyspb.Previews/Check");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("keyspb.Previews", "Check"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "server")]
+pub mod key_changes_server {
+    #![allow(missing_docs)]
+    use std::sync::Arc;
+    /// The calls of Keys, with messages and partial restores. Since 0.6.
+    pub trait KeyChanges: Send + Sync + 'static {
+        /// Like Keys.History.
+        fn history(
+            &self,
+            request: tonic::Request<super::HistoryRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AnnotatedHistory>, tonic::Status>,
+        > + Send;
+        /// Like Keys.PlanRestore, but leaves out the keys that the history lacks.
+        fn plan_restore(
+            &self,
+            request: tonic::Request<super::PlanRestoreRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PartialRestore>, tonic::Status>,
+        > + Send;
+        /// Like Keys.Commit. The keys are written even if the message cannot be recorded.
+        fn commit(
+            &self,
+            request: tonic::Request<super::AnnotatedCommit>,
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::AnnotatedCommitResponse>,
+                tonic::Status,
+            >,
+        > + Send;
+    }
+    /// Dispatches the calls of the service to a [`KeyChanges`].
+    #[derive(Debug)]
+    pub struct KeyChangesServer<T> {
+        inner: Arc<T>,
+        limits: rpc::MessageLimits,
+    }
+    impl<T> KeyChangesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                limits: rpc::MessageLimits::default(),
+            }
+        }
+        /// Overrides the default message size limits.
+        #[must_use]
+        pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
+            Self { limits, ..self }
+        }
+    }
+    impl<T> Clone for KeyChangesServer<T> {
+        fn clone(&self) -> Self {
+            Self {
+                inner: Arc::clone(&self.inner),
+                limits: self.limits,
+            }
+        }
+    }
+    impl<T: KeyChanges> rpc::Service for KeyChangesServer<T> {
+        const NAME: &'static str = "keyspb.KeyChanges";
+        fn call(&self, call: rpc::Call) -> rpc::Answering {
+            let (inner, limits) = (Arc::clone(&self.inner), self.limits);
+            match rpc::method(&call) {
+                "History" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.history(request).await },
+                    )
+                }
+                "PlanRestore" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.plan_restore(request).await },
+                    )
+                }
+                "Commit" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.commit(request).await },
+                    )
+                }
+                _ => rpc::no_such_method(&call),
+            }
+        }
+    }
+}
+/// Generated client implementations.
+pub mod key_changes_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The calls of Keys, with messages and partial restores. Since 0.6.
+    #[derive(Debug, Clone)]
+    pub struct KeyChangesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl KeyChangesClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> KeyChangesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> KeyChangesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            KeyChangesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Like Keys.History.
+        pub async fn history(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AnnotatedHistory>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/keyspb.KeyChanges/History",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("keyspb.KeyChanges", "History"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like Keys.PlanRestore, but leaves out the keys that the history lacks.
+        pub async fn plan_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanRestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::PartialRestore>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/keyspb.KeyChanges/PlanRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("keyspb.KeyChanges", "PlanRestore"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like Keys.Commit. The keys are written even if the message cannot be recorded.
+        pub async fn commit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AnnotatedCommit>,
+        ) -> std::result::Result<
+            tonic::Response<super::AnnotatedCommitResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/keyspb.KeyChanges/Commit");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("keyspb.KeyChanges", "Commit"));
             self.inner.unary(req, path, codec).await
         }
     }

@@ -978,6 +978,7 @@ pub mod voter_verdict {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod raft_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1468,6 +1469,7 @@ pub mod raft_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod forward_server {
     #![allow(missing_docs)]
     use std::sync::Arc;

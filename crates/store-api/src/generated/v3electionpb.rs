@@ -68,6 +68,7 @@ pub struct ProclaimResponse {
     pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod election_server {
     #![allow(missing_docs)]
     use std::sync::Arc;

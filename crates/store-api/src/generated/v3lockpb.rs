@@ -28,6 +28,7 @@ pub struct UnlockResponse {
     pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod lock_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
