@@ -11,7 +11,7 @@
 //! identity        the node id, generated with the directory
 //! mesh            the id of the node's mesh
 //! promise         the bootstrap commitment: the initial members
-//! log-begun       a log was created, so a missing log means data loss; after a loss, its newest segment
+//! log-begun       the log's newest segment, so that a missing log or segment is detected
 //! wal/            the log's segments
 //! snapshots/      the newest two snapshots
 //! rows/           the backend (sled), for fast restarts; never the only copy

@@ -406,15 +406,20 @@ impl Drop for WriterThread {
 }
 
 fn check_marker(marker: &Path, dir: &Path, newest_segment: u64) -> Result<(), WalError> {
-    if !marker.exists() {
-        return atomic_file::replace(marker, b"").map_err(io_error("write", marker));
-    }
     let recorded = std::fs::read_to_string(marker).ok();
-    if recorded.and_then(|it| it.parse().ok()) > Some(newest_segment) {
+    let recorded = recorded.and_then(|it| it.parse().ok());
+    if recorded > Some(newest_segment) {
         let reason = "its newest segment is gone".to_owned();
         return Err(WalError::corrupt(dir, 0, reason));
     }
-    Ok(())
+    if recorded == Some(newest_segment) {
+        return Ok(());
+    }
+    match atomic_file::replace(marker, newest_segment.to_string().as_bytes()) {
+        // The log must open on a full disk, and the next segment updates the marker.
+        Err(_) if marker.exists() => Ok(()),
+        written => written.map_err(io_error("write", marker)),
+    }
 }
 
 fn create_first_segment(dir: &Path, options: &WalOptions) -> io::Result<Recovery> {

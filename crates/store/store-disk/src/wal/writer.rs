@@ -41,8 +41,8 @@ const BUFFER_KEPT: usize = 256 * 1024;
 /// How often a busy writer checks that the older segments still exist.
 const OLDER_SEGMENTS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Distinguishes a directory that never had a log from one that lost it. After a loss, it holds the
-/// number of the newest segment.
+/// Distinguishes a directory that never had a log from one that lost it. It holds the number of the
+/// newest segment, or of an older one if an earlier release has written the log since.
 pub(super) const CREATED_FILE: &str = "log-begun";
 
 /// The segment that is being written.
@@ -163,12 +163,12 @@ impl WalWriter {
         let lost = self.lost_segment();
         let is_lost = error.kind() == io::ErrorKind::NotFound || lost.is_some();
         let failure = if is_lost {
-            self.record_newest_segment();
-            Failure::lost(&lost.as_ref().unwrap_or(&self.active.segment).path)
+            Failure::lost()
         } else {
             Failure::new(error)
         };
-        tracing::error!(path = %self.dir.display(), error = %failure.to_error(), "the log failed");
+        let (path, lost_segment) = (self.dir.display(), lost.map(|it| it.number));
+        tracing::error!(%path, lost_segment, error = %failure.to_error(), "the log failed");
         self.failure = Some(failure);
         // Under the lock, so that no caller sees the failure without its cause.
         let mut state = self.shared.lock();
@@ -176,7 +176,7 @@ impl WalWriter {
         self.shared.is_lost.send_replace(is_lost);
     }
 
-    /// Keeps the next start from taking the remaining segments for the whole log.
+    /// Keeps a start from taking the older segments for the whole log, if this one is deleted.
     fn record_newest_segment(&self) {
         let marker = self.data_dir.path().join(CREATED_FILE);
         let number = self.active.segment.number.to_string();
@@ -184,7 +184,7 @@ impl WalWriter {
         if !self.data_dir.is_displaced()
             && let Err(error) = atomic_file::replace(&marker, number.as_bytes())
         {
-            tracing::warn!(%error, "failed to record the loss of the log");
+            tracing::warn!(%error, "failed to record the newest segment of the log");
         }
     }
 
@@ -327,6 +327,7 @@ impl WalWriter {
         let number = self.active.segment.number + 1;
         let start = SegmentStart::new(number, &self.summary, self.batch);
         self.active = ActiveSegment::create(&self.dir, &self.options, &start, record_bytes)?;
+        self.record_newest_segment();
         self.batch += 1;
         self.shared
             .lock()

@@ -71,6 +71,26 @@ async fn the_loss_of_any_one_segment_is_noticed_and_outlasts_a_restart() {
 }
 
 #[test]
+fn the_newest_segment_is_missed_if_it_is_deleted_between_runs() {
+    for is_from_earlier_release in [false, true] {
+        let log = Log::new();
+        log.append(0..300, "entry");
+        let mut temp = log.close();
+        if is_from_earlier_release {
+            fs::write(temp.path().join(writer::CREATED_FILE), "").unwrap();
+            temp = Log::open(temp, small()).unwrap().close();
+        }
+        let (_, newest) = segment::list(&temp.path().join(DIR_NAME))
+            .unwrap()
+            .pop()
+            .unwrap();
+        fs::remove_file(newest).unwrap();
+        let error = Wal::open(&DataDir::open(temp.path()).unwrap(), small()).unwrap_err();
+        assert!(error.to_string().contains("newest segment"), "{error}");
+    }
+}
+
+#[test]
 fn rotation_purging_and_links_are_no_loss() {
     let temp = tempfile::tempdir().unwrap();
     let elsewhere = tempfile::tempdir().unwrap();
