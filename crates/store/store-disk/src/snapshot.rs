@@ -157,6 +157,10 @@ impl SnapshotStore {
     /// # Errors
     /// An I/O error.
     pub fn begin(&self, index: u64, meta: &[u8]) -> io::Result<SnapshotWriter> {
+        // A clean-up job may have deleted it.
+        if !self.inner.dir.exists() {
+            durable::create_dir(&self.inner.dir)?;
+        }
         let ordinal = self.inner.writers.fetch_add(1, Ordering::Relaxed);
         let path = self.inner.dir.join(format!("{index:016x}.{EXTENSION}"));
         let temp = atomic_file::temp_path(&path.with_extension(format!("{ordinal}")));

@@ -7,10 +7,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::type_config::alias::WatchReceiverOf;
+use store_disk::SnapshotStore;
 use tokio::sync::{Notify, watch};
 
 use crate::config::SnapshotLimits;
@@ -26,12 +28,15 @@ const SMALL_BYTES: u64 = 32 * 1024 * 1024;
 /// then a snapshot is cheaper for it.
 const SLOW_MEMBER_FACTOR: u64 = 4;
 
+/// How often the newest snapshot's file is looked for.
+const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Signals between log retention and the transport, which sends the log and snapshots.
 #[derive(Debug, Default)]
 pub(crate) struct RetentionSignals {
     /// The log up to this index is no longer kept, even for a member that is still receiving it.
     abandoned_to: AtomicU64,
-    /// Notified when the newest snapshot turns out to be unreadable.
+    /// Notified when the newest snapshot turns out to be unreadable, or its file is gone.
     pub(crate) snapshot_unreadable: Notify,
 }
 
@@ -39,6 +44,23 @@ impl RetentionSignals {
     /// Whether this entry is no longer sent to any member.
     pub(crate) fn is_abandoned(&self, index: u64) -> bool {
         index <= self.abandoned_to.load(Ordering::Relaxed)
+    }
+
+    /// Requests a snapshot whenever the newest one has been deleted, because the purged part of the
+    /// log would otherwise have no durable copy. Never returns.
+    pub(crate) async fn replace_lost_snapshots(&self, snapshots: &SnapshotStore) {
+        loop {
+            tokio::time::sleep(SNAPSHOT_CHECK_INTERVAL).await;
+            let Some(newest) = snapshots.newest() else {
+                continue;
+            };
+            let lost = host::spawn_disk_io(move || newest.is_lost().then_some(newest)).await;
+            if let Ok(Some(lost)) = lost {
+                let path = lost.path().display();
+                tracing::warn!(%path, "the newest snapshot was deleted; writing another");
+                self.snapshot_unreadable.notify_one();
+            }
+        }
     }
 }
 
@@ -73,7 +95,16 @@ impl Retention {
     }
 
     /// Runs until Raft has stopped.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(self, snapshots: SnapshotStore) {
+        let signals = Arc::clone(&self.signals);
+        tokio::select! {
+            biased;
+            () = self.follow_states() => {}
+            () = signals.replace_lost_snapshots(&snapshots) => {}
+        }
+    }
+
+    async fn follow_states(mut self) {
         let mut was_downgrading = false;
         loop {
             let (reached, state_bytes, version) = {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::block::{self, Kind};
 use super::{END_FORMAT, EndRecord, HEAD_FORMAT, HeadRecord};
 use crate::codec::{self, CodecError, Format};
+use crate::file::location;
 
 /// A verified snapshot. Its blocks stay readable while a clone exists, even after newer snapshots
 /// have replaced the file.
@@ -83,6 +84,12 @@ impl Snapshot {
     /// The file's path.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Whether the file has been deleted, moved or replaced, so that a restart would not find it.
+    /// Blocks.
+    pub fn is_lost(&self) -> bool {
+        location::is_displaced(&self.file, &self.path)
     }
 
     /// Iterates over the data blocks, verifying each.

@@ -98,7 +98,7 @@ impl Store {
         }
         let newest = snapshots.newest().map_or(0, |snapshot| snapshot.index());
         let retention = Retention::new(raft.clone(), states, config.snapshots, newest, signals);
-        tasks.spawn("log retention", retention.run());
+        tasks.spawn("log retention", retention.run(snapshots.clone()));
         let components = Components {
             version: config.version,
             peer_tls: config.peer_tls,

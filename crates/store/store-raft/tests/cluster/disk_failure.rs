@@ -122,3 +122,28 @@ fn an_idle_member_that_has_lost_its_log_stops_and_keeps_its_state() {
         });
     }
 }
+
+#[test]
+fn deleted_snapshots_are_replaced_before_a_restart_needs_them() {
+    store_sim::run(1, async {
+        let mut mesh = Mesh::form(1, Options::with_frequent_snapshots()).await;
+        for number in 0..300 {
+            mesh.put(&format!("key{number}"), "1").await;
+        }
+        mesh.settle().await;
+        let dir = mesh.dir(0).join("snapshots");
+        // The second time, nothing has been written since the last snapshot.
+        for _ in 0..2 {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            std::fs::remove_dir_all(&dir).unwrap();
+            until("another snapshot", async || {
+                let mut files = std::fs::read_dir(&dir).ok()?.flatten();
+                files.find(|it| it.path().extension().is_some_and(|it| it == "snap"))
+            })
+            .await;
+        }
+        mesh.kill(0);
+        mesh.restart(0).await;
+        mesh.node(0).has("key0", "1").await;
+    });
+}
