@@ -88,8 +88,8 @@ class Server(LoopbackNode):
                 shutil.copy(box.home / name, self.paths[flag])
         self.paths["files-root"].mkdir()
 
-    def launch(self, snapshot_interval: str = "1h", without: str = "") -> "Server":
-        self.flags = [f"--{flag}={path}" for flag, path in self.paths.items() if flag != without]
+    def launch(self, snapshot_interval: str = "1h") -> "Server":
+        self.flags = [f"--{flag}={path}" for flag, path in self.paths.items()]
         self.flags += [f"--xds-addr={IP}:{XDS_PORT}", f"--snapshot-interval={snapshot_interval}"]
         self.start("node")
         return self
@@ -222,18 +222,17 @@ def during_an_order(server: Server, ca: Pebble) -> None:
 
 
 def at_the_start(server: Server) -> None:
-    """With --files-root, the node must resolve its private paths before it serves anything."""
-    with server.hang(["snapshot-dir", "audit-log", "service-socket"]):
-        server.launch(without="files-root").wait_until_ready().check_working()
+    with server.hang(["snapshot-dir", "audit-log", "service-socket", "files-root", "acme-dns-command"]):
+        server.launch().wait_until_ready().check_working()
         check_equal("the exit code", server.terminate(), 0)
     with server.hang(["client-key-file"]):
-        server.launch(without="files-root").process.wait_for("the proxy keeps serving")
+        server.launch().process.wait_for("the proxy keeps serving")
         check(server.proxies(), "a proxied request failed")
         check(str(server.paths["client-key-file"]) in server.process.log(), "the log does not name the file")
     server.wait_until_ready().check_working()
     server.terminate()
     with server.hang(["gossip-key-file"]):
-        server.launch(without="files-root").process.wait_for(f"{server.paths['gossip-key-file']}: the file system")
+        server.launch().process.wait_for(f"{server.paths['gossip-key-file']}: the file system")
         check(server.process.wait(CALL_SECONDS), "the node started without its gossip key")
     passed("paths hang from the start")
 

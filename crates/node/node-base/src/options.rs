@@ -1,18 +1,18 @@
-//! A node's options, their defaults and their validation. Does no I/O.
+//! A node's options, their defaults and their validation.
 
 pub mod addresses;
 mod config_gate;
 pub mod fleet;
+mod paths;
 pub mod services;
 mod tls_files;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use model::{HostPort, NodeName};
-use proxy_config::compiled::Files;
 use proxy_config::compiled::TargetNode;
 use store_raft::{CORRUPTION_CHECK_INTERVAL, Timings};
 use store_server::{LEASE_TTL_MIN, Limits, QUOTA_BYTES, REQUEST_BYTES, TXN_OPS};
@@ -312,26 +312,7 @@ impl NodeOptions {
         if !(1..=WORKERS_MAX).contains(&self.control_threads) {
             return Err(OptionsError::ControlThreads(self.control_threads));
         }
-        if let Some(program) = &self.acme_dns_command
-            && (program.is_relative() || !program.is_file())
-        {
-            return Err(OptionsError::AcmeDnsCommand(program.clone()));
-        }
-        for root in &self.files_roots {
-            if root.is_relative()
-                || root.file_name().is_none()
-                || root
-                    .iter()
-                    .nth(1)
-                    .is_some_and(|it| it == Files::NAMESPACE_PLACEHOLDER)
-                || root.starts_with(&self.data_dir)
-            {
-                return Err(OptionsError::FilesRoot(root.clone()));
-            }
-            if let Some(path) = self.private_path_below(root) {
-                return Err(OptionsError::BelowFilesRoot(path.clone()));
-            }
-        }
+        self.validate_paths()?;
         if let Some(schedule) = &self.snapshots {
             if schedule.interval < Duration::from_secs(1) || schedule.keep == 0 {
                 return Err(OptionsError::SnapshotSchedule);
@@ -341,36 +322,6 @@ impl NodeOptions {
             }
         }
         self.validate_limits()
-    }
-
-    /// A key, the audit log or the snapshots of this node, if `root` would let a route serve them.
-    fn private_path_below(&self, root: &Path) -> Option<&PathBuf> {
-        // The last names of a path may not exist yet.
-        let resolve = |path: &Path| {
-            let path = std::path::absolute(path).ok()?;
-            path.ancestors()
-                .find_map(|it| Some(it.canonicalize().ok()?.join(path.strip_prefix(it).ok()?)))
-        };
-        let root = resolve(root)?;
-        let is_below = |path: PathBuf| {
-            let mut names = path.iter();
-            root.iter().all(|own| {
-                names
-                    .next()
-                    .is_some_and(|it| own == it || own == Files::NAMESPACE_PLACEHOLDER)
-            })
-        };
-        let ports = [
-            &self.client_tls,
-            &self.peer_tls,
-            &self.admin_tls,
-            &self.xds_tls,
-        ];
-        (ports.into_iter().filter_map(|it| it.key.as_ref()))
-            .chain(&self.gossip_key_file)
-            .chain(&self.audit_log)
-            .chain(self.snapshots.as_ref().map(|it| &it.dir))
-            .find(|path| resolve(path).is_some_and(is_below))
     }
 
     /// What resources select this node by: its name and labels, including the label `zone`.
