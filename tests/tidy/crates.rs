@@ -37,6 +37,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
 const PURE: &[&str] = &[
     "http-head",
     "http2-proto",
+    "key-document",
     "mesh-health",
     "mesh-report",
     "model",

@@ -1,0 +1,47 @@
+//! Why keys do not form a document.
+
+use std::fmt::Display;
+
+/// A problem with one key. Its message contains neither the key nor a value.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    key: Option<String>,
+    pub(crate) message: String,
+    /// The message is from serde or from the caller's type, which both quote their input.
+    pub(crate) is_foreign: bool,
+}
+
+impl Error {
+    /// The key, relative to the prefix; for a missing field, its parent.
+    pub fn key(&self) -> &str {
+        self.key.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn new(message: impl Into<String>) -> Self {
+        Self {
+            key: None,
+            message: message.into(),
+            is_foreign: false,
+        }
+    }
+
+    /// Keeps the innermost key.
+    pub(crate) fn at(mut self, key: &str) -> Self {
+        self.key.get_or_insert_with(|| key.to_owned());
+        self
+    }
+}
+
+impl serde::de::Error for Error {
+    fn custom<T: Display>(message: T) -> Self {
+        Self {
+            is_foreign: true,
+            ..Self::new(message.to_string())
+        }
+    }
+
+    fn missing_field(field: &'static str) -> Self {
+        Self::new(format!("missing field `{field}`"))
+    }
+}
