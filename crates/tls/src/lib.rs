@@ -33,6 +33,8 @@ pub use port::credentials::{CertificateStatus, Credentials, PortKind, RELOAD_INT
 pub use port::dial_error::was_refused;
 pub use port::dialer::{ClientStream, Dialer};
 pub use port::server_stream::ServerStream;
+#[doc(hidden)]
+pub use provider::sha256;
 pub use proxy::client_policy::HandshakePolicy;
 pub use proxy::downstream::{ClientAuth, Expiry, ServerContext, ServerSettings};
 pub use proxy::inspect::ServedChain;

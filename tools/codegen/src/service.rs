@@ -33,6 +33,7 @@ fn server(service: &Service, text: &mut String) {
         text,
         r#"
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod {module}_server {{
     #![allow(missing_docs)]
     use std::sync::Arc;

@@ -7,7 +7,7 @@ mod blocking;
 mod executor;
 mod priority;
 mod shutdown;
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", feature = "supervisor"))]
 pub mod supervisor;
 mod tasks;
 

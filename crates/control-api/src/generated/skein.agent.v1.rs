@@ -208,6 +208,7 @@ pub struct Host {
     >,
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod feed_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -399,6 +400,7 @@ pub mod feed_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod selective_feed_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -587,6 +589,7 @@ pub mod selective_feed_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod relay_server {
     #![allow(missing_docs)]
     use std::sync::Arc;

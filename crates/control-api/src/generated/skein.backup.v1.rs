@@ -31,6 +31,7 @@ pub struct SetKeyRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetKeyResponse {}
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod keys_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -208,6 +209,7 @@ pub mod keys_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod recovery_server {
     #![allow(missing_docs)]
     use std::sync::Arc;

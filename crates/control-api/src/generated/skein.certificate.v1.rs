@@ -118,6 +118,7 @@ impl State {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod certificates_server {
     #![allow(missing_docs)]
     use std::sync::Arc;

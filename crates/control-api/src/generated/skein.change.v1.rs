@@ -589,6 +589,7 @@ impl SteerAction {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod changes_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -917,6 +918,7 @@ pub mod changes_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod rollouts_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1134,6 +1136,7 @@ pub mod rollouts_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod proposals_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1317,6 +1320,7 @@ pub mod proposals_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod namespaces_server {
     #![allow(missing_docs)]
     use std::sync::Arc;

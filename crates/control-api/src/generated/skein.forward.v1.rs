@@ -28,6 +28,7 @@ pub struct OpenResponse {
     pub data: ::prost::bytes::Bytes,
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod forwarding_server {
     #![allow(missing_docs)]
     use std::sync::Arc;

@@ -581,6 +581,7 @@ impl RotationStage {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod enrollment_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -830,6 +831,7 @@ pub mod enrollment_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod identity_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1393,6 +1395,7 @@ pub mod identity_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod adoption_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1570,6 +1573,7 @@ pub mod adoption_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod fleet_server {
     #![allow(missing_docs)]
     use std::sync::Arc;

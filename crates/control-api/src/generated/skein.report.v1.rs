@@ -97,6 +97,7 @@ pub struct RestartResponse {
     pub repeated: bool,
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod reports_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -274,6 +275,7 @@ pub mod reports_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod reporting_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -464,6 +466,7 @@ pub mod reporting_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod views_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -645,6 +648,7 @@ pub mod views_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod holders_server {
     #![allow(missing_docs)]
     use std::sync::Arc;

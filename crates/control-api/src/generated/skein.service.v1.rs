@@ -379,6 +379,7 @@ pub struct OidcSessionResponse {
     pub ended: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod issuance_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -556,6 +557,7 @@ pub mod issuance_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod instances_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -736,6 +738,7 @@ pub mod instances_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod restarts_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -918,6 +921,7 @@ pub mod restarts_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod oidc_sessions_server {
     #![allow(missing_docs)]
     use std::sync::Arc;

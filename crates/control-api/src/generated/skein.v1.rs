@@ -532,6 +532,7 @@ impl Liveness {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod config_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -761,6 +762,7 @@ pub mod config_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod mesh_server {
     #![allow(missing_docs)]
     use std::sync::Arc;

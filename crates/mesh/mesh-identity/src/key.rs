@@ -7,7 +7,7 @@ use std::sync::Arc;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use data_encoding::{BASE64, HEXLOWER};
 use rcgen::{PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm, SigningKey};
-use sha2::{Digest, Sha256};
+use tls::sha256;
 
 use crate::id::{IdentityId, TokenId, serde_as_text};
 
@@ -115,7 +115,7 @@ impl PublicKey {
 
     /// The key's fingerprint.
     pub fn fingerprint(&self) -> Fingerprint {
-        Fingerprint(Sha256::digest(self.to_der()).into())
+        Fingerprint(sha256(self.to_der()))
     }
 
     /// Whether this key's holder signed `proof`.

@@ -12,8 +12,8 @@ use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublic
 use aws_lc_rs::{agreement, hkdf};
 use data_encoding::{BASE32_DNSSEC as BASE32, HEXLOWER};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use sha2::{Digest, Sha256};
 use tls::hpke::{self, KEY_BYTES};
+use tls::sha256;
 
 const PRIVATE_PREFIX: &str = "skein_recovery1_";
 const PUBLIC_PREFIX: &str = "skein_recovery_public1_";
@@ -112,7 +112,7 @@ impl RecoveryKey {
 impl RecoveryPublicKey {
     /// A short name for messages, by which an operator tells keys apart.
     pub fn id(&self) -> String {
-        HEXLOWER.encode(&Sha256::digest(self.bytes())[..ID_BYTES])
+        HEXLOWER.encode(&sha256(self.bytes())[..ID_BYTES])
     }
 
     /// Whether the private half made `signature` for `message`.

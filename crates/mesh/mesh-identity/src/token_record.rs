@@ -5,8 +5,8 @@ use std::time::Duration;
 use control_api::identity as api;
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
+use tls::sha256;
 
 use crate::id::{Role, TokenId};
 use crate::record::Labels;
@@ -157,7 +157,7 @@ impl TokenRecord {
 }
 
 pub(crate) fn hash(secret: &[u8]) -> String {
-    HEXLOWER.encode(&Sha256::digest(secret))
+    HEXLOWER.encode(&sha256(secret))
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use rustls::CertificateError;
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
-use sha2::{Digest, Sha256};
 use webpki::aws_lc_rs::ECDSA_P256_SHA256;
 use webpki::{EndEntityCert, KeyUsage, RawPublicKeyEntity};
 use x509_parser::certificate::X509Certificate;
@@ -19,6 +18,7 @@ use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
 use x509_parser::prelude::FromDer;
 
 use crate::mesh::peer::{KeyHash, PeerCertificate};
+use crate::provider::sha256;
 use crate::x509::certificate::parse;
 use crate::x509::validity::Validity;
 
@@ -214,5 +214,5 @@ impl<'a> Ca<'a> {
 }
 
 fn key_hash(certificate: &X509Certificate<'_>) -> KeyHash {
-    Sha256::digest(certificate.public_key().raw).into()
+    sha256(certificate.public_key().raw)
 }

@@ -7,10 +7,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PublicKeyData, SanType,
     date_time_ymd,
 };
-use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::provider::sha256;
 use crate::{
     Acceptor, Anchor, ClientIdentity, Credentials, Dialer, KeyHash, MeshCredentials, MeshMaterial,
     PemSource, PortKind, ServerCheck, ServerRejection, ServerStream, TlsFiles, was_refused,
@@ -48,7 +48,7 @@ impl Root {
             |it| it.history.clone() + &parameters.signed_by(&key, &it.issuer).unwrap().pem(),
         );
         Self {
-            hash: Sha256::digest(key.subject_public_key_info()).into(),
+            hash: sha256(key.subject_public_key_info()),
             issuer: Issuer::new(parameters, key),
             pem,
             history,
@@ -162,7 +162,7 @@ async fn both_sides_learn_the_peer_and_the_check_can_reject_a_server() {
     let client = connect(dialer.clone(), &root.port()).await.unwrap();
     let certificate = client.certificate().unwrap();
     let key = KeyPair::from_pem(&leaf.key).unwrap();
-    let key_hash: KeyHash = Sha256::digest(key.subject_public_key_info()).into();
+    let key_hash: KeyHash = sha256(key.subject_public_key_info());
     assert_eq!((&*certificate.uri, certificate.key_hash), (ADMIN, key_hash));
     assert_eq!(client.common_name(), None, "it must not name a user");
 

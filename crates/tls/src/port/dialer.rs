@@ -25,9 +25,10 @@ use crate::clock::now;
 use crate::load::material::{Material, system_roots};
 use crate::load::pem_contents::Purpose;
 use crate::mesh::credentials::{Anchor, MESH_SERVER_NAME, MeshCredentials};
-use crate::mesh::peer::ServerCheck;
+use crate::mesh::peer::{KeyHash, ServerCheck};
 use crate::port::credentials::{Credentials, client_config};
 use crate::port::dial_error::DialTarget;
+use crate::provider::sha256;
 use crate::source::{Contents, LoadError, TlsFiles, system_cas};
 
 /// The type of an alert record (RFC 8446, 5.1).
@@ -53,7 +54,8 @@ type LoggedError = (String, String);
 #[derive(Clone)]
 enum Mode {
     Plain,
-    Fixed(Arc<ClientConfig>),
+    /// With the keys of the CAs, unless they are the system's.
+    Fixed(Arc<ClientConfig>, Arc<[KeyHash]>),
     Reloading(Arc<Credentials>),
     Mesh(Arc<MeshCredentials>, ServerCheck),
     Enrollment(Arc<ClientConfig>),
@@ -63,7 +65,7 @@ impl fmt::Debug for Mode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Plain => "Plain",
-            Self::Fixed(_) => "Fixed",
+            Self::Fixed(..) => "Fixed",
             Self::Reloading(_) => "Reloading",
             Self::Mesh(..) => "Mesh",
             Self::Enrollment(_) => "Enrollment",
@@ -124,9 +126,11 @@ impl Dialer {
                 .unwrap_or_else(|| RootCertStore::empty().into());
             (material, roots)
         };
+        let own = roots.roots.iter().filter(|_| !is_system);
+        let keys = own.map(|it| sha256(&*it.subject_public_key_info)).collect();
         let config = client_config(roots, material.identity.as_ref());
         Ok(Self {
-            mode: Mode::Fixed(Arc::new(config)),
+            mode: Mode::Fixed(Arc::new(config), keys),
             ..Self::plain()
         })
     }
@@ -195,10 +199,19 @@ impl Dialer {
         !matches!(self.mode, Mode::Plain)
     }
 
+    /// Digests of the keys in the CA file that was passed to [`Dialer::tls`], if there was one.
+    #[doc(hidden)]
+    pub fn ca_keys(&self) -> &[KeyHash] {
+        match &self.mode {
+            Mode::Fixed(_, keys) => keys,
+            _ => &[],
+        }
+    }
+
     fn config(&self) -> Option<Arc<ClientConfig>> {
         match &self.mode {
             Mode::Plain => None,
-            Mode::Fixed(config) | Mode::Enrollment(config) => Some(Arc::clone(config)),
+            Mode::Fixed(config, _) | Mode::Enrollment(config) => Some(Arc::clone(config)),
             Mode::Mesh(mesh, check) => Some(Arc::new(mesh.client_config(Arc::clone(check)))),
             Mode::Reloading(credentials) => credentials.client(),
         }

@@ -9,12 +9,12 @@ use rustls::ServerConfig;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use sha2::{Digest as _, Sha256};
 
 use crate::clock::now;
 use crate::error::connection::TlsError;
 use crate::load::material::{CertificatePem, certified_key};
 use crate::provider::provider;
+use crate::provider::sha256;
 use crate::proxy::session::Session;
 use crate::proxy::tickets::Binding;
 use crate::source::{LoadError, PemSource, read};
@@ -86,7 +86,7 @@ impl ChallengeContext {
 
     fn build(host: &str, key_authorization: &str) -> Result<Self, Box<dyn std::error::Error>> {
         let mut parameters = CertificateParams::new([host.to_owned()])?;
-        let digest = Sha256::digest(key_authorization);
+        let digest = sha256(key_authorization);
         parameters.custom_extensions = vec![CustomExtension::new_acme_identifier(&digest)];
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let chain = vec![parameters.self_signed(&key)?.der().clone()];

@@ -12,11 +12,11 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKe
 use aws_lc_rs::hmac;
 use parking_lot::RwLock;
 use rustls::server::ProducesTickets;
-use sha2::{Digest as _, Sha256};
 
 use crate::clock::now;
 use crate::load::material::CertificatePem;
 use crate::load::pem_contents::private_key;
+use crate::provider::sha256;
 use crate::source::LoadError;
 
 /// The lifetime that clients are given for a ticket, in seconds.
@@ -140,12 +140,7 @@ impl Binding {
     }
 
     fn of(bytes: &[u8]) -> Self {
-        Self(
-            Sha256::new_with_prefix(FORMAT)
-                .chain_update(bytes)
-                .finalize()
-                .into(),
-        )
+        Self(sha256([FORMAT.as_bytes(), bytes].concat()))
     }
 
     fn and(self, other: Self) -> Self {

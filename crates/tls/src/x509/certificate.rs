@@ -4,12 +4,13 @@
 
 use std::fmt::Write as _;
 
-use sha2::{Digest, Sha256};
 use x509_parser::asn1_rs::{Any, FromDer};
 use x509_parser::certificate::{X509Certificate, X509CertificateParser};
 use x509_parser::nom::Parser;
 use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
 use x509_parser::x509::X509Version;
+
+use crate::provider::sha256;
 
 /// Parses one certificate in DER. The contents of its extensions stay unparsed.
 pub(crate) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
@@ -20,7 +21,7 @@ pub(crate) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
 
 /// The SHA-256 fingerprint of a certificate, in lower-case hexadecimal.
 pub(crate) fn fingerprint(certificate: &[u8]) -> String {
-    hex(&Sha256::digest(certificate))
+    hex(&sha256(certificate))
 }
 
 pub(crate) fn hex(bytes: &[u8]) -> String {

@@ -2,7 +2,7 @@
 //!
 //! Never reads the clock.
 
-use chrono::{DateTime, Datelike, Timelike};
+use time::OffsetDateTime;
 use x509_parser::time::ASN1Time;
 
 use crate::x509::certificate::parse;
@@ -31,9 +31,9 @@ impl Validity {
 pub fn date(unix_seconds: u64) -> String {
     /// The last second of the year 9999, which is the latest that a certificate can name.
     const LATEST: u64 = 253_402_300_799;
-    let time = DateTime::from_timestamp(unix_seconds.min(LATEST).cast_signed(), 0);
-    let time = time.unwrap_or_default();
-    let (year, month, day) = (time.year(), time.month(), time.day());
+    let time = OffsetDateTime::from_unix_timestamp(unix_seconds.min(LATEST).cast_signed());
+    let time = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
     let (hour, minute) = (time.hour(), time.minute());
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02} UTC")
 }

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use control_api::identity::enrollment_client::EnrollmentClient;
 use control_api::identity::{RenewRequest, RenewResponse};
 use model::HostPort;
 use tls::Anchor;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use super::error::{Error, Failure};
 use super::servers::{AttemptError, Servers, Timeouts, classify, invalid, require_server};
@@ -65,15 +64,14 @@ pub async fn renew_from_restored(
     renew(servers, credentials, timeout).await
 }
 
-/// Like [`renew_from`], on an open connection to `server`.
-pub async fn renew_on(
-    session: rpc::Session,
+/// Like [`renew_from`], with a `call` on an open connection to `server`.
+pub async fn renew_on<F: Future<Output = Result<Response<RenewResponse>, Status>>>(
+    call: impl FnOnce(RenewRequest) -> F,
     server: HostPort,
     credentials: &Credentials,
     timeout: Duration,
 ) -> Result<Renewal, Error> {
-    let mut client = EnrollmentClient::new(session);
-    let response = tokio::time::timeout(timeout, client.renew(request(credentials))).await;
+    let response = tokio::time::timeout(timeout, call(request(credentials))).await;
     let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
     match response.and_then(|it| decode(it.get_ref(), credentials)) {
         Ok((certificate, trust, server_time)) => Ok(Renewal {

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use control_api::identity::enrollment_client::EnrollmentClient;
 use mesh_identity::client::{self, Renewal};
 use mesh_identity::{Certificate, Credentials, RenewalSchedule, Trust, unix_now};
 use mesh_link::DialError;
@@ -157,7 +158,7 @@ async fn request(identity: &LocalIdentity, server: HostPort) -> Result<Renewal, 
     match connected {
         Ok(session) => {
             Box::pin(client::renew_on(
-                session,
+                |request| async move { EnrollmentClient::new(session).renew(request).await },
                 server,
                 &credentials,
                 ATTEMPT_TIMEOUT,
