@@ -16,6 +16,7 @@ use std::fmt;
 use serde::de::{DeserializeOwned, Deserializer, Expected, Visitor};
 
 use crate::diagnostic::suggest;
+use crate::expansion::ERROR_BYTES_MAX;
 use crate::tree::{Node, Position, Style, Value};
 use access::{Fields, Items};
 use error::DecodeError;
@@ -48,6 +49,18 @@ pub struct FieldError {
     pub position: Position,
 }
 
+impl FieldError {
+    /// What it counts for towards [`ERROR_BYTES_MAX`].
+    pub fn size(&self) -> usize {
+        size_of::<Self>() + self.path.len() + self.text.len()
+    }
+}
+
+fn has_capacity(errors: &[FieldError]) -> bool {
+    errors.len() < ERRORS_MAX
+        && errors.iter().map(FieldError::size).sum::<usize>() < ERROR_BYTES_MAX
+}
+
 /// Decodes `node`, or returns all its errors. `common_fields` are valid at the root, but the caller
 /// decodes them.
 pub fn decode<T: DeserializeOwned>(
@@ -56,7 +69,7 @@ pub fn decode<T: DeserializeOwned>(
     input: Input,
 ) -> Result<T, Vec<FieldError>> {
     let mut errors = Vec::new();
-    while errors.len() < ERRORS_MAX {
+    while has_capacity(&errors) {
         let unknown = RefCell::new(Vec::new());
         let root = Decoder {
             node,

@@ -64,6 +64,19 @@ impl Diagnostic {
         }
     }
 
+    /// What it counts for towards [`ERROR_BYTES_MAX`](crate::expansion::ERROR_BYTES_MAX).
+    pub fn size(&self) -> usize {
+        let file = self.location.as_ref().map_or("", |it| &it.file);
+        let texts = [
+            file,
+            &self.resource,
+            &self.path,
+            &self.message,
+            &self.remedy,
+        ];
+        size_of::<Self>() + texts.map(str::len).iter().sum::<usize>()
+    }
+
     /// Sets the position in the input.
     pub fn at(mut self, location: Option<Location>) -> Self {
         self.location = location;

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `diagnostic` | errors with a position and a remedy |
 //! | [`decimal`] | exact decimal numbers |
+//! | [`expansion`] | the limit on what an input expands to |
 //! | [`tree`] | documents as trees, and the YAML and JSON parsers |
 //! | [`decode`] | trees to typed values, with every error |
 //! | `documents` | the resources in documents that wrap them |
@@ -18,6 +19,7 @@ pub mod decimal;
 pub mod decode;
 mod diagnostic;
 mod documents;
+pub mod expansion;
 mod locate;
 mod root_cause;
 mod source;

@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use crate::diagnostic::Location;
+use crate::expansion::VALUE_BYTES;
 
 /// The maximum size of an input. A larger one is rejected without parsing.
 pub const INPUT_BYTES_MAX: usize = 8 << 20;
@@ -155,6 +156,31 @@ impl Node {
             }
         }
         at.position
+    }
+
+    /// What this subtree counts for in an [`ExpansionLimit`](crate::expansion::ExpansionLimit).
+    pub fn size(&self) -> usize {
+        // JSON and error messages write most control characters as six bytes.
+        let size = |text: &str| {
+            let escaped = text.bytes().filter(|it| *it < b' ' && *it != b'\n');
+            text.len() + 5 * escaped.count()
+        };
+        VALUE_BYTES
+            + match &self.value {
+                Value::Scalar(text, _) => size(text),
+                Value::List(items) => items.iter().map(Self::size).sum(),
+                Value::Map(entries) => entries.iter().map(|e| size(&e.key) + e.node.size()).sum(),
+            }
+    }
+
+    /// The nesting of lists and maps in this subtree.
+    fn depth(&self) -> usize {
+        let deepest = match &self.value {
+            Value::Scalar(..) => return 0,
+            Value::List(items) => items.iter().map(Self::depth).max(),
+            Value::Map(entries) => entries.iter().map(|e| e.node.depth()).max(),
+        };
+        1 + deepest.unwrap_or(0)
     }
 
     /// The number of nodes in this subtree.

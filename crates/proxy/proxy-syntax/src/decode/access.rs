@@ -3,7 +3,7 @@
 use serde::de::value::StrDeserializer;
 use serde::de::{DeserializeSeed, MapAccess, SeqAccess};
 
-use super::{Decoder, FieldError, Step, StepName, unknown_field};
+use super::{Decoder, FieldError, Step, StepName, has_capacity, unknown_field};
 use crate::decode::error::DecodeError;
 use crate::tree::{Entry, Node};
 
@@ -64,7 +64,9 @@ impl Fields<'_> {
         if known.contains(&&*entry.key) {
             return true;
         }
-        if !self.owner.common_fields.contains(&&*entry.key) && !entry.node.is_skipped.replace(true)
+        if !self.owner.common_fields.contains(&&*entry.key)
+            && !entry.node.is_skipped.replace(true)
+            && has_capacity(&self.owner.unknown.borrow())
         {
             let step = Step {
                 parent: self.owner.step,

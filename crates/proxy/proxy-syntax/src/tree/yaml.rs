@@ -1,6 +1,6 @@
 //! Parses YAML (and therefore JSON) into one tree per document.
 //!
-//! Limits size, depth and node count, including anchors and aliases, against YAML bombs. Plain
+//! Limits size, depth and node count, also after anchors and aliases are expanded. Plain
 //! scalars are not resolved to a type here, so that `no` can stay a string.
 
 use std::collections::{HashMap, HashSet};
@@ -9,13 +9,18 @@ use serde::de::IgnoredAny;
 use serde_saphyr::granit_parser::{Event, Marker, Options, Parser, ScalarStyle, Tag};
 
 use super::{DEPTH_MAX, Entry, NODES_MAX, Node, Position, Style, SyntaxError, Value};
+use crate::expansion::ExpansionLimit;
 use crate::tree::encoding::check_size;
+
+/// The maximum nesting once aliases are expanded. Stored JSON has the same limit.
+const EXPANDED_DEPTH_MAX: usize = 128;
 
 /// Reads every document of `text`; an empty document gives none.
 pub(crate) fn parse_yaml(text: &str) -> Result<Vec<Node>, SyntaxError> {
     check_size(text.len())?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut composer = Composer::default();
+    composer.usage.copies.add_input(text.len());
     let mut origin = Position { line: 1, column: 1 };
     for part in split_json_stream(text) {
         composer.parse(part, origin)?;
@@ -62,13 +67,20 @@ struct Composer {
     documents: Vec<Node>,
     open: Vec<Open>,
     anchors: HashMap<usize, Node>,
+    usage: Usage,
+}
+
+/// What all documents so far have used of the limits.
+#[derive(Default)]
+struct Usage {
     nodes: usize,
+    copies: ExpansionLimit,
 }
 
 /// Counts `more` nodes against the limit, before they are allocated.
-fn count(nodes: &mut usize, more: usize, position: Position) -> Result<(), SyntaxError> {
-    *nodes += more;
-    if *nodes > NODES_MAX {
+fn count(usage: &mut Usage, more: usize, position: Position) -> Result<(), SyntaxError> {
+    usage.nodes += more;
+    if usage.nodes > NODES_MAX {
         let text =
             format!("more than {NODES_MAX} values, anchors and aliases counted; split the input");
         return Err(SyntaxError::new(text, position));
@@ -76,9 +88,11 @@ fn count(nodes: &mut usize, more: usize, position: Position) -> Result<(), Synta
     Ok(())
 }
 
-/// Copies a node for an anchor or alias, counting it against the limit.
-fn copy(nodes: &mut usize, node: &Node, position: Position) -> Result<Node, SyntaxError> {
-    count(nodes, node.count(), position)?;
+/// Copies a node for an anchor or alias, counting it against the limits.
+fn copy(usage: &mut Usage, node: &Node, position: Position) -> Result<Node, SyntaxError> {
+    count(usage, node.count(), position)?;
+    let charged = usage.copies.charge(node.size());
+    charged.map_err(|text| SyntaxError::new(text, position))?;
     Ok(Node {
         position,
         ..node.clone()
@@ -162,7 +176,13 @@ impl Composer {
                     let text = "this alias refers to a value that contains it; write the value out";
                     return Err(SyntaxError::new(text, position));
                 };
-                let node = copy(&mut self.nodes, node, position)?;
+                if self.open.len() + node.depth() > EXPANDED_DEPTH_MAX {
+                    let text = format!(
+                        "nested deeper than {EXPANDED_DEPTH_MAX} levels, aliases counted; flatten it"
+                    );
+                    return Err(SyntaxError::new(text, position));
+                }
+                let node = copy(&mut self.usage, node, position)?;
                 self.close(node, 0)?;
             }
             _ => {}
@@ -203,9 +223,9 @@ impl Composer {
 
     /// Adds a complete node to its parent.
     fn close(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
-        count(&mut self.nodes, 1, node.position)?;
+        count(&mut self.usage, 1, node.position)?;
         if anchor != 0 {
-            let kept = copy(&mut self.nodes, &node, node.position)?;
+            let kept = copy(&mut self.usage, &node, node.position)?;
             self.anchors.insert(anchor, kept);
         }
         match self.open.last_mut().map(|open| &mut open.parts) {
