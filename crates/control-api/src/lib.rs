@@ -6,7 +6,9 @@
 mod tolerance;
 
 pub use importing::change;
-pub use tolerance::{VOTER_WARNING, failure_tolerance, voter_problem};
+pub use tolerance::{
+    LOST_LOG_WARNING, VOTER_WARNING, failure_tolerance, has_lost_log, voter_problem,
+};
 
 /// Declares a module with the generated messages, clients and servers of one package.
 macro_rules! package {

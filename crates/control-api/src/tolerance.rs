@@ -5,6 +5,14 @@ use crate::v1::{ConfigState, NodeStatus, Role, StatusResponse};
 /// The subject of the warning that a status attaches to an unhealthy voter.
 pub const VOTER_WARNING: &str = "unhealthy voter";
 
+/// The subject of the warning of a server whose log was deleted or moved while it ran.
+pub const LOST_LOG_WARNING: &str = "lost log";
+
+/// Whether the node's store has stopped for that reason. Its state may exist only in its memory.
+pub fn has_lost_log(node: &NodeStatus) -> bool {
+    node.warnings.iter().any(|it| it.about == LOST_LOG_WARNING)
+}
+
 /// Why a voter does not count towards the failure tolerance although it is not down.
 pub fn voter_problem(node: &NodeStatus) -> Option<&str> {
     let warning = node.warnings.iter().find(|it| it.about == VOTER_WARNING);

@@ -111,6 +111,25 @@ fn a_restarted_server_passes_no_gate_until_its_store_is_open() {
 }
 
 #[test]
+fn no_other_voter_can_stop_while_one_keeps_crashing() {
+    real_timeouts();
+    let mut mesh = Mesh::start(3);
+    let [asked, crashing, next] = &mut mesh.nodes[..] else {
+        unreachable!("there are three nodes");
+    };
+    for _ in 0..5 {
+        crashing.kill();
+        crashing.start();
+        until("the start is recorded", || crashing.status().is_some());
+    }
+    until("only the crashes prevent the stop", || {
+        let doctor = asked.skein(&["doctor", "--can-stop", &next.name]);
+        doctor.code == 1 && doctor.stdout.contains("it keeps crashing")
+    });
+    until("it can stop itself", || can_stop(asked, &crashing.name));
+}
+
+#[test]
 fn an_open_store_is_ready_and_synced_without_a_quorum() {
     real_timeouts();
     let mut mesh = Mesh::start(2);

@@ -5,7 +5,9 @@ use crate::harness::{Mesh, Node, SecureMesh, real_timeouts, skein, until};
 fn reports_lost_log(observer: &Node, lost: &Node) -> bool {
     observer.status_of(&lost.name).is_some_and(|status| {
         let error = status["store_error"].as_str();
-        error.is_some_and(|error| error.contains("skein snapshot save FILE --local"))
+        error.is_some_and(|error| {
+            error.contains("skein snapshot save FILE --local") && !error.ends_with('…')
+        })
     })
 }
 
@@ -25,6 +27,12 @@ fn an_idle_server_without_its_log_stops_counting_and_rejoins_after_a_restart() {
     });
     let doctor = other.skein(&["doctor"]).stdout;
     assert!(doctor.contains("log was deleted"), "{doctor}");
+    for asked in [other, &mesh.nodes[lost]] {
+        until("the doctor advises a restart", || {
+            let doctor = asked.skein(&["doctor"]).stdout;
+            doctor.contains("restart it, and it rejoins") && !doctor.contains("no quorum")
+        });
+    }
     assert_ne!(other.skein(&["doctor", "--can-stop", &third.name]).code, 0);
 
     mesh.nodes[lost].stop();
@@ -32,6 +40,28 @@ fn an_idle_server_without_its_log_stops_counting_and_rejoins_after_a_restart() {
     until("it has the data again", || {
         mesh.nodes[lost].skein(&["get", "k"]).stdout.contains('w')
     });
+}
+
+#[test]
+fn a_majority_without_logs_is_saved_and_recovered_instead_of_restarted() {
+    real_timeouts();
+    let mesh = Mesh::start(3);
+    for node in &mesh.nodes[..2] {
+        std::fs::remove_dir_all(node.data.join("wal")).unwrap();
+    }
+    for asked in [&mesh.nodes[0], &mesh.nodes[2]] {
+        for command in ["status", "doctor"] {
+            let mut output = String::new();
+            until("the cause is named", || {
+                output = asked.skein(&[command]).stdout;
+                output.contains("no quorum: n1 and n2 have lost their logs")
+            });
+            assert!(output.contains("skein recover"), "{output}");
+            for wrong in ["peer ports", "it rejoins", "…"] {
+                assert!(!output.contains(wrong), "{output}");
+            }
+        }
+    }
 }
 
 #[test]

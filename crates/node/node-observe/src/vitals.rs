@@ -1,7 +1,7 @@
 //! The part of this node's report that holds its vitals.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mesh_report::report::{CRASH_WINDOW, Crashes, Report, ReportRequest, StoreVitals, Vitals};
 use node_base::state::active_config::ActiveConfig;
@@ -16,6 +16,8 @@ use crate::status::{memory_limit, resident_memory};
 
 /// The recent syncs are those of the last one or two of these periods.
 const FSYNC_PERIOD: Duration = Duration::from_secs(300);
+/// The intervals between the latest five crashes.
+const CRASH_INTERVALS: usize = 4;
 
 /// The number of syncs in each bucket, with its upper bound in seconds.
 type Histogram = Vec<(f64, u64)>;
@@ -29,6 +31,7 @@ pub struct VitalsPart {
     pub is_clean_start: bool,
     /// The times of the starts that followed no clean stop.
     pub crashes_ms: Vec<u64>,
+    pub started: Instant,
     /// From [`crate::three_voters::track`].
     pub had_three_voters: watch::Receiver<bool>,
     /// The syncs that are no longer recent, from [`age_fsyncs`].
@@ -55,7 +58,7 @@ impl VitalsPart {
         });
         Vitals {
             is_clean_start: self.is_clean_start,
-            crashes: recent_crashes(&self.crashes_ms, now_ms()),
+            crashes: recent_crashes(&self.crashes_ms, now_ms(), self.started.elapsed()),
             had_three_voters: *self.had_three_voters.borrow(),
             stalled_workers: self.workers.stalled(),
             worker_panics: self.workers.panics(),
@@ -64,15 +67,20 @@ impl VitalsPart {
             store,
             is_out_of_raft: store.is_some()
                 && (state.startup().is_some() || state.stop_reason().is_some()),
+            has_quorum: state.store().is_some_and(|it| it.status().quorum),
         }
     }
 }
 
-fn recent_crashes(times_ms: &[u64], now_ms: u64) -> Option<Crashes> {
+fn recent_crashes(times_ms: &[u64], now_ms: u64, uptime: Duration) -> Option<Crashes> {
     let is_recent = |it: &&u64| Duration::from_millis(now_ms.abs_diff(**it)) < CRASH_WINDOW;
     let count = times_ms.iter().filter(is_recent).count();
+    let latest = times_ms.windows(2).rev().take(CRASH_INTERVALS);
+    let interval_ms = latest.map(|pair| pair[1].abs_diff(pair[0])).max();
     (count > 0).then(|| Crashes {
         count,
+        interval_secs: interval_ms.unwrap_or(0).div_ceil(1000),
+        uptime_secs: uptime.as_secs(),
         resident_bytes: resident_memory(),
         memory_bytes: memory_limit(),
     })
@@ -119,11 +127,19 @@ mod tests {
 
     #[test]
     fn a_crash_counts_for_15_minutes() {
-        let count = |now_ms| recent_crashes(&[1_000, 2_000], now_ms).map(|it| it.count);
+        let count =
+            |now_ms| recent_crashes(&[1_000, 2_000], now_ms, Duration::ZERO).map(|it| it.count);
         assert_eq!(
             [900_999, 901_000, 902_000].map(count),
             [Some(2), Some(1), None]
         );
+    }
+
+    #[test]
+    fn the_interval_is_the_longest_between_the_latest_five_crashes() {
+        let times_ms = [0, 500, 540, 550, 560, 570].map(|secs| secs * 1000);
+        let crashes = recent_crashes(&times_ms, 577_000, Duration::from_secs(7)).unwrap();
+        assert_eq!((crashes.interval_secs, crashes.uptime_secs), (40, 7));
     }
 
     #[test]

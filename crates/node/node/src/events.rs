@@ -51,6 +51,7 @@ pub(crate) fn start(
         election_timeout: options.timings.election_min,
         is_clean_start: data_plane.supervisor.is_clean_start(),
         crashes_ms: data_plane.supervisor.crashes_ms().to_vec(),
+        started: std::time::Instant::now(),
         had_three_voters,
         old_fsyncs,
     }));

@@ -174,6 +174,8 @@ def little_memory(bed: Testbed) -> Batch:
 
 
 def hung_voter(bed: Testbed) -> Batch:
+    """A leader is the harder case: once it has handed over, it cannot follow, and so sees no quorum."""
+    bed.n1.skein("member", "move-leader", "n3")
     incidents = [
         Incident("a voter's disk hangs", "voter-unhealthy", "n3", faults.hung_disk(bed)),
         Incident("two healthy voters remain", "quorum-at-risk", "store"),

@@ -61,11 +61,15 @@ pub async fn note_loss(store: &Client, output: &mut Output<'_>) {
 
 /// `None` if the node that reported `status` has a quorum, or does not know the voters.
 pub fn loss_in(status: &StatusResponse) -> Option<QuorumLoss> {
-    let votes =
-        |node: &&NodeStatus| matches!(node.role(), Role::Leader | Role::Follower | Role::Candidate);
+    // A server without its log has no role any more.
+    let votes = |node: &&NodeStatus| {
+        matches!(node.role(), Role::Leader | Role::Follower | Role::Candidate)
+            || control_api::has_lost_log(node)
+    };
     let voters = status.nodes.iter().filter(votes).map(|voter| Voter {
         name: &voter.name,
         is_down: voter.state() == ConfigState::Down,
+        has_lost_log: control_api::has_lost_log(voter),
     });
     let loss = QuorumLoss::new(voters);
     (!status.has_quorum && loss != QuorumLoss::default()).then_some(loss)

@@ -3,9 +3,15 @@
 
 use super::check::Check;
 use super::facts::{Facts, NodeFacts, NodeRole};
+use super::nodes::CRASHES_MIN;
 use super::ports;
 use crate::report::{DialTarget, Port};
 use crate::view::{Finding, InstanceHealth, InstanceRow, Outcome, ServiceInstances};
+
+/// A voter that keeps crashing counts again once it has run for this many of its intervals between
+/// crashes, and at least for this long.
+const STABLE_INTERVALS: u64 = 2;
+const STABLE_SECS_MIN: u64 = 60;
 
 /// Runs the checks for stopping the node `name`. It can stop unless one of them fails.
 pub fn examine_stop(facts: &Facts, services: &[ServiceInstances], name: &str) -> Vec<Finding> {
@@ -35,7 +41,8 @@ impl Stop<'_> {
                 .voter_problem
                 .clone()
                 .or_else(|| own_problem(node))
-                .or_else(|| self.obstacle(node, Port::Peer))?;
+                .or_else(|| self.obstacle(node, Port::Peer))
+                .or_else(|| crash_loop(node))?;
             Some(format!("; {}: {problem}", node.name))
         };
         let problems: Vec<_> = others().filter_map(problem).collect();
@@ -137,4 +144,13 @@ fn own_problem(node: &NodeFacts) -> Option<String> {
     let vitals = node.probe?.vitals;
     let is_absent = vitals.store.is_none() || vitals.is_out_of_raft;
     is_absent.then(|| "its current process takes no part in Raft".to_owned())
+}
+
+/// A voter that works at this moment may crash again while the other one is stopped.
+fn crash_loop(node: &NodeFacts) -> Option<String> {
+    let crashes = node.crashes.filter(|it| it.count >= CRASHES_MIN)?;
+    let needed = STABLE_SECS_MIN.max(crashes.interval_secs.saturating_mul(STABLE_INTERVALS));
+    let uptime = crashes.uptime_secs;
+    (uptime < needed)
+        .then(|| format!("it keeps crashing, and has run for only {uptime} s of {needed} s"))
 }

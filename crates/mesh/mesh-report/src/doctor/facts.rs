@@ -26,7 +26,7 @@ pub struct Facts {
     pub rollout: Option<RolloutView>,
     /// Whether it is paused, or cannot be reverted.
     pub is_rollout_stuck: bool,
-    /// Whether the store accepts writes.
+    /// Whether the store accepts writes through the measuring node.
     pub has_quorum: bool,
     /// The number of voters.
     pub voters: usize,
@@ -112,6 +112,8 @@ pub struct NodeFacts {
     pub is_stale: bool,
     /// Whether its store has stopped.
     pub has_store_stopped: bool,
+    /// Whether that is because its log was deleted or moved.
+    pub has_lost_log: bool,
     /// What it could not apply.
     pub refusals: Vec<Refusal>,
     /// The `files` roots that it cannot serve yet and the invalid registrations.
@@ -169,6 +171,14 @@ impl Probe {
 }
 
 impl Facts {
+    /// A server that cannot follow, as when its own disk hangs, has only the others' word for this.
+    pub(super) fn mesh_has_quorum(&self) -> bool {
+        let is_other_server =
+            |node: &NodeFacts| node.role != NodeRole::Agent && node.name != self.measured_from;
+        self.has_quorum
+            || (self.probes()).any(|(node, probe)| is_other_server(node) && probe.vitals.has_quorum)
+    }
+
     pub(super) fn probes(&self) -> impl Iterator<Item = (&NodeFacts, &Probe)> {
         (self.nodes.iter()).filter_map(|node| Some((node, node.probe.as_ref()?)))
     }

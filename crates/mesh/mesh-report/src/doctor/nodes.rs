@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::check::{Check, failure_if};
 use super::facts::{Facts, NodeFacts, NodeRole};
+use super::store::lost_log_remedy;
 use crate::problem::Code;
 use crate::report::{CRASH_WINDOW, Crashes, ErrorKind, Symptoms};
 use crate::view::Outcome;
@@ -15,7 +16,7 @@ const CLOCK_FAILURE_MS: u64 = 30_000;
 /// The share of its workers' time, and of its open files, that a node may use.
 const USAGE_PERCENT_MAX: u64 = 80;
 /// The restarts without a clean stop, within [`CRASH_WINDOW`], that are a problem.
-const CRASHES_MIN: usize = 5;
+pub(super) const CRASHES_MIN: usize = 5;
 
 pub(super) fn check(facts: &Facts) -> Check {
     let mut check = Check::new("nodes");
@@ -49,6 +50,9 @@ pub(super) fn check(facts: &Facts) -> Check {
                 problem.to_owned(),
                 remedy,
             );
+        } else if node.has_lost_log {
+            let message = "the store stopped: its log was deleted or moved".to_owned();
+            check.warn(Code::StoreStopped, node, message, lost_log_remedy(facts));
         } else if let Some(error) = &node.error {
             add_error(&mut check, node, error.clone());
         }
@@ -92,6 +96,7 @@ fn add_crashes(check: &mut Check, node: &NodeFacts) {
         count: count @ CRASHES_MIN..,
         resident_bytes,
         memory_bytes,
+        ..
     }) = node.crashes
     else {
         return;

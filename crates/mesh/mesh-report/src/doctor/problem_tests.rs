@@ -223,6 +223,7 @@ fn five_crashes_are_a_problem_even_while_the_node_is_down_again() {
             count,
             resident_bytes: Some(900 << 20),
             memory_bytes: Some(1 << 30),
+            ..Crashes::default()
         });
         facts
     };
@@ -236,6 +237,49 @@ fn five_crashes_are_a_problem_even_while_the_node_is_down_again() {
     assert_eq!(worst_outcome(&facts), Some(Outcome::Warning));
     facts.nodes[1].is_down = true;
     assert_eq!(listed(&facts), ["node-down n2", "node-crashing n2"]);
+}
+
+#[test]
+fn a_stop_relies_on_a_crashing_voter_only_once_it_has_outlived_its_intervals() {
+    let can_stop = |name, voters, (count, interval_secs, uptime_secs)| {
+        let mut facts = healthy();
+        facts.voters = voters;
+        for number in 4..=voters {
+            let name = format!("n{number}");
+            facts.nodes.push(NodeFacts {
+                name,
+                ..facts.nodes[0].clone()
+            });
+        }
+        facts.nodes[1].crashes = Some(Crashes {
+            count,
+            interval_secs,
+            uptime_secs,
+            ..Crashes::default()
+        });
+        let findings = examine_stop(&facts, &[], name);
+        findings.iter().all(|it| it.outcome == Outcome::Ok)
+    };
+    assert!(!can_stop("n3", 3, (5, 12, 59)) && can_stop("n3", 3, (5, 12, 60)));
+    assert!(!can_stop("n3", 3, (5, 100, 199)) && can_stop("n3", 3, (5, 100, 200)));
+    assert!(can_stop("n3", 3, (4, 12, 0)), "it has no problem");
+    assert!(can_stop("n2", 3, (5, 12, 0)), "it can be repaired");
+    assert!(can_stop("n3", 5, (5, 12, 0)), "the quorum does not need it");
+}
+
+#[test]
+fn a_server_that_cannot_follow_raises_no_quorum_only_if_no_other_server_has_one() {
+    let with_quorum_on = |index: usize, role| {
+        let mut facts = healthy();
+        (facts.has_quorum, facts.failure_tolerance) = (false, 0);
+        facts.nodes[index].role = role;
+        facts.nodes[index].probe.as_mut().unwrap().vitals.has_quorum = true;
+        assert_eq!(worst_outcome(&facts), Some(Outcome::Failure));
+        listed(&facts)
+    };
+    assert_eq!(with_quorum_on(1, NodeRole::Voter), [""; 0]);
+    assert_eq!(with_quorum_on(0, NodeRole::Voter), ["no-quorum store"]);
+    assert_eq!(with_quorum_on(1, NodeRole::Agent), ["no-quorum store"]);
 }
 
 #[test]

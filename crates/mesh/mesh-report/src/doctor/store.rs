@@ -1,7 +1,7 @@
 //! The checks of the store: its quorum, its quota and its servers.
 
 use super::check::{Check, failure_if};
-use super::facts::{Facts, NodeRole};
+use super::facts::{Facts, NodeFacts, NodeRole};
 use crate::problem::Code;
 use crate::quorum::{QuorumLoss, Voter};
 use crate::view::Outcome;
@@ -27,37 +27,25 @@ const FAILED_CALLS_PERCENT: u64 = 5;
 pub(super) fn quorum(facts: &Facts) -> Check {
     let mut check = Check::new("quorum");
     let (voters, tolerance) = (facts.voters, facts.failure_tolerance);
-    if !facts.has_quorum {
-        let from = &facts.measured_from;
-        let voters = facts.nodes.iter().filter(|it| it.role == NodeRole::Voter);
-        let loss = QuorumLoss::new(voters.map(|voter| Voter {
-            name: &voter.name,
-            is_down: voter.is_down,
-        }));
+    let from = &facts.measured_from;
+    if !facts.mesh_has_quorum() {
+        let loss = quorum_loss(facts);
         let message = format!("{loss}, so reads and writes through {from} fail");
         let remedy = loss.remedy();
         check.add(Code::NoQuorum, Outcome::Failure, None, message, remedy);
+    } else if !facts.has_quorum {
+        // The servers that have the quorum raise the problem.
+        let message = format!(
+            "other servers have a quorum, but {from} follows no leader, so reads and writes \
+             through it fail"
+        );
+        let remedy = "use another server, and run `skein doctor` there";
+        check.advise(Outcome::Failure, None, message, remedy);
     } else if tolerance == 0 {
         add_no_tolerance(&mut check, facts);
     }
     for node in facts.live_nodes() {
-        if let Some(problem) = &node.voter_problem {
-            let mut message = format!("does not count as a voter: {problem}");
-            message.extend(node.error.iter().flat_map(|it| ["; ", it]));
-            let remedy =
-                "check its peer and client ports, its disk and its log; stop no other server";
-            match node.has_store_stopped {
-                // That is the problem.
-                true => check.advise(Outcome::Failure, Some(node), message, remedy),
-                false => check.add(
-                    Code::VoterUnhealthy,
-                    Outcome::Failure,
-                    Some(node),
-                    message,
-                    remedy,
-                ),
-            };
-        }
+        add_unhealthy_voter(&mut check, facts, node);
     }
     if facts.quota_percent >= 80 {
         let mut message = format!("the store uses {} % of its quota", facts.quota_percent);
@@ -77,6 +65,44 @@ pub(super) fn quorum(facts: &Facts) -> Check {
         );
     }
     check.finish(format!("{tolerance} of {voters} voters may fail"))
+}
+
+fn quorum_loss(facts: &Facts) -> QuorumLoss {
+    let voters = facts.nodes.iter().filter(|it| it.role == NodeRole::Voter);
+    QuorumLoss::new(voters.map(|voter| Voter {
+        name: &voter.name,
+        is_down: voter.is_down,
+        has_lost_log: voter.has_lost_log,
+    }))
+}
+
+/// A restart discards the server's state, which is safe only beside a quorum.
+pub(super) fn lost_log_remedy(facts: &Facts) -> &'static str {
+    if facts.mesh_has_quorum() {
+        "restart it, and it rejoins; if its whole data directory is gone, remove it and join again"
+    } else {
+        quorum_loss(facts).remedy()
+    }
+}
+
+fn add_unhealthy_voter(check: &mut Check, facts: &Facts, node: &NodeFacts) {
+    let Some(problem) = &node.voter_problem else {
+        return;
+    };
+    let mut message = format!("does not count as a voter: {problem}");
+    let remedy = if node.has_lost_log {
+        lost_log_remedy(facts)
+    } else {
+        message.extend(node.error.iter().flat_map(|it| ["; ", it]));
+        "check its peer and client ports, its disk and its log; stop no other server"
+    };
+    let outcome = Outcome::Failure;
+    if node.has_store_stopped {
+        // That is the problem.
+        check.advise(outcome, Some(node), message, remedy);
+    } else {
+        check.add(Code::VoterUnhealthy, outcome, Some(node), message, remedy);
+    }
 }
 
 fn add_no_tolerance(check: &mut Check, facts: &Facts) {

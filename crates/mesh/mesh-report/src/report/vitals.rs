@@ -32,6 +32,8 @@ pub struct Vitals {
     /// Set while its store is open, but has stopped or has not caught up with a leader since the
     /// process started. 0.5 does not report it.
     pub is_out_of_raft: bool,
+    /// Whether it leads a quorum, or follows a leader that does. 0.5 does not report it.
+    pub has_quorum: bool,
 }
 
 /// A node's recent restarts without a clean stop, and its memory, which is their usual cause.
@@ -40,6 +42,10 @@ pub struct Vitals {
 pub struct Crashes {
     /// Their number within [`CRASH_WINDOW`].
     pub count: usize,
+    /// The longest time between two of the latest five.
+    pub interval_secs: u64,
+    /// How long the current process has run.
+    pub uptime_secs: u64,
     /// The memory that the current process uses.
     pub resident_bytes: Option<u64>,
     /// The memory of its machine or its cgroup, whichever is less.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use control_api::v1;
+use control_api::{LOST_LOG_WARNING, v1};
 use lifecycle::TaskFailure;
 use mesh_gossip::{Gossip, NodeMetadata, NodeState, Peers, QuorumInfo, RefusedResource, Warning};
 use model::ConfigRevision;
@@ -301,9 +301,14 @@ impl StatusHandle {
         self.sources.file_roots.errors(edition)
     }
 
-    /// Invalid registrations and containers, names that fail to resolve, unusable roots, and
-    /// unreachable endpoints.
+    /// A lost log, invalid registrations and containers, names that fail to resolve, unusable roots,
+    /// and unreachable endpoints.
     fn warnings(&self, active: &ActiveConfig) -> Vec<Warning> {
+        let lost_log = self.sources.store.get().filter(Store::has_lost_log);
+        let lost_log = lost_log.map(|_| Warning {
+            about: LOST_LOG_WARNING.to_owned(),
+            fault: "it cannot vote until it has rejoined".to_owned(),
+        });
         let invalid = self.sources.registrations.errors(REGISTRATION_WARNINGS_MAX);
         let invalid = invalid.iter().map(metadata::warning);
         let containers = self.sources.services.of_containers().into_iter();
@@ -321,7 +326,9 @@ impl StatusHandle {
             about: it.resource,
             fault: it.message,
         });
-        invalid
+        lost_log
+            .into_iter()
+            .chain(invalid)
             .chain(containers)
             .chain(dns::warnings(&self.sources.dns))
             .chain(self.sources.standing.borrow().warnings.clone())

@@ -33,7 +33,11 @@ pub(super) struct Evidence<'a> {
 pub(super) fn judge(evidence: &Evidence<'_>) -> QuorumInfo {
     let raft = evidence.raft;
     let voter = |voter: &Member| {
-        let problem = raft.unhealthy.get(&voter.id).copied();
+        let problem = match raft.stall {
+            // A server knows of its own stall even if that keeps it from following a leader.
+            Some(_) if voter.id == raft.id && !raft.quorum => Some(VoterProblem::Lagging),
+            _ => raft.unhealthy.get(&voter.id).copied(),
+        };
         let replicates = match problem {
             // A store that has stopped collects no evidence.
             _ if raft.role == Role::Stopped => None,
@@ -164,16 +168,42 @@ pub(super) async fn log_changes(statuses: watch::Receiver<RaftStatus>, events: E
 
 #[cfg(test)]
 mod tests {
+    use store_raft::Stall;
+
     use super::*;
 
-    #[test]
-    fn a_voter_works_only_if_no_evidence_is_against_it() {
-        let member = |id: u64| Member {
+    fn member(id: u64) -> Member {
+        Member {
             id: NodeId(id),
             name: format!("n{id}"),
             peer_addr: String::new(),
             client_addr: String::new(),
-        };
+        }
+    }
+
+    #[test]
+    fn without_a_quorum_a_stalled_server_blames_only_itself() {
+        for stall in [None, Some(Stall::Disk)] {
+            let unconfirmed = |id| (NodeId(id), VoterProblem::Unconfirmed);
+            let raft = RaftStatus {
+                role: Role::Follower,
+                voters: (1..=3).map(member).collect(),
+                unhealthy: (1..=3).map(unconfirmed).collect(),
+                stall,
+                ..RaftStatus::not_open(NodeId(1), None)
+            };
+            let judged = judge(&Evidence {
+                raft: &raft,
+                starting: BTreeMap::new(),
+                blocked: &BTreeSet::new(),
+            });
+            let blamed = Vec::from_iter(judged.voters.iter().map(|it| it.problem.is_some()));
+            assert_eq!(blamed, [stall.is_some(), false, false]);
+        }
+    }
+
+    #[test]
+    fn a_voter_works_only_if_no_evidence_is_against_it() {
         for case in 0..8 {
             let [is_silent, is_starting, is_blocked] = [1, 2, 4].map(|bit| case & bit != 0);
             let silent = is_silent.then_some((NodeId(2), VoterProblem::Silent));

@@ -125,6 +125,7 @@ fn quorum_loss(status: &v1::StatusResponse, raft: &RaftStatus) -> Option<String>
     let loss = QuorumLoss::new(status.nodes.iter().filter(votes).map(|voter| Voter {
         name: &voter.name,
         is_down: voter.state() == v1::ConfigState::Down,
+        has_lost_log: control_api::has_lost_log(voter),
     }));
     let describe = || format!("{loss}, so reads and writes fail; {}", loss.remedy());
     loss.lacks_majority().then(describe)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use control_api::{VOTER_WARNING, v1};
+use control_api::{LOST_LOG_WARNING, VOTER_WARNING, v1};
 use mesh_report::doctor::{
     Facts, NodeFacts, NodeRole, Probe, Refusal, blocked_servers, mark_refusing_nodes_down,
     plan_dials,
@@ -29,7 +29,8 @@ const ROUNDS: usize = 3;
 /// The newest versions, among which the cause of a problem is looked for.
 const VERSIONS_MAX: usize = 30;
 /// The warnings of a node's status that other facts cover.
-const COVERED_WARNINGS: [&str; 5] = [
+const COVERED_WARNINGS: [&str; 6] = [
+    LOST_LOG_WARNING,
     VOTER_WARNING,
     sites::INBOUND,
     sites::SERVICE_PORT,
@@ -253,6 +254,7 @@ fn known_nodes(context: &Context, services: &Catalog) -> Vec<NodeFacts> {
             has_store_stopped: node.state() == v1::ConfigState::Stale
                 && node.role() == v1::Role::None
                 && !node.store_fault.is_empty(),
+            has_lost_log: control_api::has_lost_log(node),
             error: Some(node.store_fault.clone()).filter(|error| !error.is_empty()),
             ..NodeFacts::default()
         }

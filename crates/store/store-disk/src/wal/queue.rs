@@ -5,7 +5,6 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -84,14 +83,12 @@ impl Failure {
         }
     }
 
-    /// The remedy comes first, because other nodes receive only the start of the text.
-    pub(super) fn lost(segment: &Path) -> Self {
-        let text = format!(
-            "its log was deleted or moved; before a restart, save its state, which may be the last \
-             copy: `skein snapshot save FILE --local --endpoints NODE` (in a secure mesh, add \
-             --with-keys); the open log is no longer at {}",
-            segment.display()
-        );
+    /// Other nodes receive only 240 characters of a node's error, so this names no path.
+    pub(super) fn lost() -> Self {
+        let text = "its log was deleted or moved; restart it if the others have a quorum, and \
+                    otherwise first save its state: `skein snapshot save FILE --local --endpoints \
+                    NODE` (in a secure mesh, add --with-keys)"
+            .to_owned();
         Self {
             kind: io::ErrorKind::NotFound,
             text,

@@ -30,6 +30,7 @@ pub(super) async fn image(
     let loss = QuorumLoss::new(status.voters.iter().map(|voter| Voter {
         name: &voter.name,
         is_down: voter.id != status.id && liveness.state(voter.id) != MemberState::Alive,
+        has_lost_log: false,
     }));
     let remedy = loss.remedy();
     let message = if !is_usable {
