@@ -132,6 +132,30 @@ def check_client_ports_of_servers(mesh: Mesh) -> None:
         check_equal("the tolerance with ports closed between servers", other.json("status")["failure_tolerance"], 1)
 
 
+def check_all_client_ports(mesh: Mesh) -> None:
+    first, second, _ = mesh.servers
+    with contextlib.ExitStack() as rules:
+        for server in mesh.servers:
+            rules.enter_context(dropping(server, 'iifname != "lo" tcp dport 2379'))
+        expect(first, *(unreachable(it, "client", "TCP", 2379) for it in mesh.servers))
+        expect(first, stopping=second)
+    expect(first)
+
+
+def check_dials_are_quiet(mesh: Mesh) -> None:
+    """A dial of a TLS port is neither a mismatch nor worth a log line."""
+    first, dialed, _ = mesh.servers
+
+    def noise() -> list[str]:
+        lines = dialed.admin("/metrics").text.splitlines() + dialed.process.log().splitlines()
+        return [it for it in lines if it.startswith("skein_port_protocol_mismatches_total") or "handshake" in it]
+
+    before = noise()
+    expect(first)
+    check(before, "the metric is missing")
+    check_equal("the mismatches and failed handshakes", noise(), before)
+
+
 def check_gossip_port(mesh: Mesh) -> None:
     first, _, voter, agent = mesh.nodes
     with contextlib.ExitStack() as rules:
@@ -171,10 +195,12 @@ def main() -> None:
         expect(servers[1])
         expect(servers[1], stopping=servers[0])
 
+        check_dials_are_quiet(mesh)
         check_peer_port(mesh)
         check_path_between_followers(mesh)
         check_service_and_client_ports(mesh)
         check_client_ports_of_servers(mesh)
+        check_all_client_ports(mesh)
         check_gossip_port(mesh)
         check_storage(box, mesh, disk)
 

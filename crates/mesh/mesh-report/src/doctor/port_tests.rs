@@ -28,6 +28,7 @@ fn dial(mut facts: Facts, fails: impl Fn(&str, &str, Port) -> bool) -> Facts {
                 address: String::new(),
                 error: is_refused.then(|| "refused".to_owned()),
                 is_refused,
+                is_unserved: false,
                 round_trip_ms: None,
             });
         }
@@ -58,9 +59,55 @@ fn a_client_port_that_no_server_reaches_is_blocked() {
 }
 
 #[test]
-fn client_ports_may_be_closed_between_servers_or_zones() {
+fn the_doctor_fails_if_no_client_port_is_reached_but_the_voters_still_count() {
+    let closed = |facts| dial(facts, |_, _, port| port == Port::Client);
+    let facts = closed(mesh([""; 3]));
+    assert_eq!(nodes_with_findings(&facts), ["n1", "n2", "n3"]);
+    assert_eq!(
+        ports::check(&facts).into_findings()[0].outcome,
+        Outcome::Failure
+    );
+    assert!(blocked_servers(&facts.nodes).is_empty());
+
+    let passes = |change: fn(&mut [NodeFacts])| {
+        let mut facts = mesh([""; 3]);
+        change(&mut facts.nodes);
+        nodes_with_findings(&closed(facts)).is_empty()
+    };
+    assert!(passes(|nodes| nodes[0].version = "0.5.0".to_owned()));
+    assert!(passes(|nodes| {
+        for node in nodes {
+            node.has_loopback_client_port = true;
+        }
+    }));
+    assert!(!passes(|nodes| nodes[0].has_loopback_client_port = true));
+}
+
+#[test]
+fn a_client_port_that_only_connects_is_blocked_unless_its_server_is_restarting() {
+    let unserved = |mut facts: Facts, name: Option<&str>| {
+        facts.nodes[0].has_instances = true;
+        let fails =
+            |_: &str, to: &str, port| port == Port::Client && name.is_none_or(|it| it == to);
+        let mut facts = dial(facts, fails);
+        let checkups = facts.nodes.iter_mut().flat_map(|it| &mut it.checkup);
+        for dial in checkups.flat_map(|it| &mut it.dials) {
+            dial.is_unserved = std::mem::take(&mut dial.is_refused);
+        }
+        let blocked = Vec::from_iter(blocked_servers(&facts.nodes));
+        assert_eq!(nodes_with_findings(&facts), blocked);
+        blocked
+    };
+    let mut facts = mesh([""; 3]);
+    assert_eq!(unserved(facts.clone(), Some("n2")), ["n2"]);
+    assert_eq!(unserved(facts.clone(), None), ["n1", "n2", "n3"]);
+    (facts.nodes[1].probe, facts.nodes[1].checkup) = (None, None);
+    assert_eq!(unserved(facts, Some("n2")), [""; 0]);
+}
+
+#[test]
+fn client_ports_may_be_closed_to_one_server_or_between_zones() {
     let none = [""; 0];
-    assert_eq!(blocked(mesh([""; 3]), |_, _| true), none);
     assert_eq!(blocked(mesh([""; 3]), |from, _| from == "n1"), none);
     let crosses_zones = |from: &str, to: &str| from == "n3" || to == "n3";
     assert_eq!(blocked(mesh(["a", "a", "b"]), crosses_zones), none);

@@ -80,25 +80,47 @@ fn uses_client_ports(from: &NodeFacts) -> bool {
 
 /// The names of the running servers whose client ports no node reaches.
 ///
-/// A mesh may keep those ports closed between its servers, or between its zones. So a failed dial
-/// counts only if the same kind of path to another server is open.
+/// A firewall may close those ports between the servers, or between the zones, and still admit
+/// applications. So a failed connect counts only if the same kind of path to another server is open.
 pub fn blocked_servers(nodes: &[NodeFacts]) -> BTreeSet<String> {
     let (mut open_paths, mut unreached) = (BTreeSet::new(), Vec::new());
     let results = results(nodes);
     for to in nodes.iter().filter(|it| it.role != NodeRole::Agent) {
-        let (port, node) = (Port::Client, to.name.clone());
-        let Some(dials) = results.get(&DialTarget { port, node }) else {
-            continue;
-        };
-        let reached = dials.iter().filter(|(_, dial)| dial.error.is_none());
-        let reached = Vec::from_iter(reached.map(|(from, _)| Path::new(from, to)));
-        if reached.is_empty() && to.checkup.is_some() && is_judged(to) {
+        let dials = client_dials(&results, to);
+        let connected = dials
+            .iter()
+            .filter(|(_, dial)| dial.error.is_none() || dial.is_unserved);
+        open_paths.extend(connected.map(|(from, _)| Path::new(from, to)));
+        if is_unreached(&results, to) {
             unreached.extend(dials.iter().map(|(from, _)| (to, Path::new(from, to))));
         }
-        open_paths.extend(reached);
     }
     unreached.retain(|(_, path)| open_paths.contains(path));
     unreached.iter().map(|(to, _)| to.name.clone()).collect()
+}
+
+fn client_dials<'a>(results: &Results<'a>, to: &NodeFacts) -> Vec<(&'a NodeFacts, &'a Dial)> {
+    let (port, node) = (Port::Client, to.name.clone());
+    let dials = results.get(&DialTarget { port, node });
+    dials.cloned().unwrap_or_default()
+}
+
+/// Whether this server runs, but every dial of its client port has failed.
+fn is_unreached(results: &Results<'_>, to: &NodeFacts) -> bool {
+    let dials = client_dials(results, to);
+    let has_failed = !dials.is_empty() && dials.iter().all(|(_, dial)| dial.error.is_some());
+    has_failed && to.checkup.is_some() && is_judged(to)
+}
+
+/// Whether nothing shows that a client on another machine can use the store. The voters still count,
+/// because no stop makes that worse, and a firewall that admits only applications must hold up no
+/// upgrade.
+fn are_all_unreached(nodes: &[NodeFacts], results: &Results<'_>) -> bool {
+    let is_exposed = |it: &&NodeFacts| it.role != NodeRole::Agent && !it.has_loopback_client_port;
+    nodes
+        .iter()
+        .filter(is_exposed)
+        .all(|it| is_unreached(results, it))
 }
 
 /// The kinds of path that a firewall is expected to treat alike.
@@ -157,6 +179,7 @@ pub(super) fn check(facts: &Facts) -> Check {
     let (mut check, mut passed, mut unneeded) = (Check::new("ports"), 0, 0);
     let results = results(&facts.nodes);
     let (blocked, refusing) = (blocked_servers(&facts.nodes), refusing(&facts.nodes));
+    let are_all_unreached = are_all_unreached(&facts.nodes, &results);
     let is_undialed = |it: &&NodeFacts| {
         let (port, node) = (Port::Service, it.name.clone());
         it.has_instances && !results.contains_key(&DialTarget { port, node })
@@ -172,7 +195,9 @@ pub(super) fn check(facts: &Facts) -> Check {
             .partition(|(_, dial)| dial.error.is_some());
         passed += reached.len();
         failed.retain(|(from, _)| !to.only_dials_out || from.zone == to.zone);
-        if target.port == Port::Client && !blocked.contains(&to.name) {
+        // systemd holds the sockets of a server that restarts.
+        failed.retain(|(_, dial)| !dial.is_unserved || to.checkup.is_some());
+        if target.port == Port::Client && !are_all_unreached && !blocked.contains(&to.name) {
             let all = failed.len();
             failed.retain(|(from, _)| uses_client_ports(from));
             unneeded += all - failed.len();
@@ -216,9 +241,11 @@ fn add_blocked(
     if !reached.is_empty() {
         message += &format!("; it can from {}", names(reached));
     }
-    let remedy = format!(
-        "allow {protocol} from {from} to {address}, and check that {name} has this address"
-    );
+    let remedy = if dial.is_unserved {
+        format!("it connects, so check that {name} serves this socket, and is not overloaded")
+    } else {
+        format!("allow {protocol} from {from} to {address}, and check that {name} has this address")
+    };
     // Gossip is relayed, so it survives some blocked paths.
     let is_lost = to.is_unseen || failed.iter().any(|(from, _)| from.is_unseen);
     let outcome = failure_if(port != Port::Gossip || is_lost);

@@ -143,6 +143,7 @@ fn a_slow_link_between_two_other_servers_yields_the_timeout_to_set() {
         address: String::new(),
         error: None,
         is_refused: false,
+        is_unserved: false,
         round_trip_ms: Some(230),
     });
     let remedy = links::check(&facts)
@@ -215,6 +216,7 @@ fn dial_n2(facts: &mut Facts, from: usize, port: Port, error: Option<&str>) {
         address: "10.0.0.2:1".into(),
         error: error.map(Into::into),
         is_refused: false,
+        is_unserved: false,
     });
 }
 

@@ -50,6 +50,9 @@ pub struct Dial {
     /// Whether the error is a refused connection. Version 0.5 does not report it.
     #[serde(default)]
     pub is_refused: bool,
+    /// Whether a client port connected, but did not respond. Version 0.5 does not test that.
+    #[serde(default)]
+    pub is_unserved: bool,
     /// How long it took to reach. Version 0.3 does not report it.
     #[serde(default)]
     pub round_trip_ms: Option<u32>,

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::select_ok;
@@ -15,6 +17,7 @@ use node_base::state::records;
 use node_base::state::store::StoreHandle;
 use node_services::catalog::Catalog;
 use node_trust::identity::local::LocalIdentity;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -23,8 +26,9 @@ use tokio::time::timeout;
 const DIALS_MAX: usize = 64;
 /// The most addresses of one host name that are tried.
 const ADDRESSES_MAX: usize = 4;
-/// The concurrent connects to a peer port, so that a lost SYN is not taken for a slow link.
-const PEER_CONNECTS: usize = 3;
+/// The concurrent connects to a server's port, so that a lost packet is not taken for a slow link or
+/// a missing response.
+const SERVER_CONNECTS: usize = 3;
 
 /// Where this node learns the addresses that others advertise.
 pub struct AddressBook {
@@ -101,32 +105,43 @@ impl AddressBook {
 
 pub(super) async fn dial(target: DialTarget, address: HostPort, limit: Duration) -> Dial {
     let address = address.to_string();
-    let reached = timeout(limit, reach(target.port, &address, limit)).await;
+    let connected = AtomicBool::new(false);
+    let reached = timeout(limit, reach(target.port, &address, limit, &connected)).await;
     let reached = reached.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     Dial {
         target,
         address,
         round_trip_ms: reached.as_ref().ok().map(|it| it.as_millis() as u32),
         is_refused: matches!(&reached, Err(it) if it.kind() == io::ErrorKind::ConnectionRefused),
+        is_unserved: reached.is_err() && connected.into_inner(),
         error: reached.err().map(|error| error.to_string()),
     }
 }
 
 /// Returns the time until any address of the host responds. No data is sent over TCP.
-async fn reach(port: Port, address: &str, limit: Duration) -> io::Result<Duration> {
+async fn reach(
+    port: Port,
+    address: &str,
+    limit: Duration,
+    connected: &AtomicBool,
+) -> io::Result<Duration> {
     let attempt = |address| async move {
-        if port != Port::Gossip {
-            return TcpStream::connect(address).await.map(drop);
+        match port {
+            Port::Peer | Port::Service => TcpStream::connect(address).await.map(drop),
+            Port::Client => exchange_eof(address, connected).await,
+            Port::Gossip => mesh_gossip::probe(address, limit)
+                .await
+                .map_err(|error| match error {
+                    ProbeError::NoResponse(_) => io::ErrorKind::TimedOut.into(),
+                    ProbeError::Send { source, .. } => source,
+                }),
         }
-        mesh_gossip::probe(address, limit)
-            .await
-            .map_err(|error| match error {
-                ProbeError::NoResponse(_) => io::ErrorKind::TimedOut.into(),
-                ProbeError::Send { source, .. } => source,
-            })
     };
     let resolved = lookup_host(address).await?.take(ADDRESSES_MAX);
-    let copies = if port == Port::Peer { PEER_CONNECTS } else { 1 };
+    let copies = match port {
+        Port::Peer | Port::Client => SERVER_CONNECTS,
+        Port::Service | Port::Gossip => 1,
+    };
     let resolved = resolved.flat_map(|address| std::iter::repeat_n(address, copies));
     let attempts: Vec<_> = resolved.map(|address| Box::pin(attempt(address))).collect();
     if attempts.is_empty() {
@@ -134,4 +149,46 @@ async fn reach(port: Port, address: &str, limit: Duration) -> io::Result<Duratio
     }
     let started = Instant::now();
     select_ok(attempts).await.map(|_| started.elapsed())
+}
+
+/// Closes the sending side of a new connection, and waits for the server to close its side. The
+/// kernel connects to a socket that systemd holds, but only a process that serves it closes.
+///
+/// This needs no credentials, and a server neither logs nor counts a connection without data.
+async fn exchange_eof(address: SocketAddr, connected: &AtomicBool) -> io::Result<()> {
+    let mut stream = TcpStream::connect(address).await?;
+    connected.store(true, Ordering::Relaxed);
+    stream.shutdown().await?;
+    stream.read(&mut [0]).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use lifecycle::ShutdownTrigger;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_port_is_reached_only_while_it_is_served_and_counts_no_mismatch() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let dial_for = |millis| {
+            let (port, node) = (Port::Client, "n1".to_owned());
+            let limit = Duration::from_millis(millis);
+            dial(DialTarget { port, node }, address.into(), limit)
+        };
+        let held = dial_for(200).await;
+        assert!(held.error.is_some() && held.is_unserved, "{held:?}");
+
+        let port = rpc::Port::plain(rpc::Protocols::Http1Or2);
+        let (mismatches, (stop, shutdown)) = (port.mismatches.clone(), ShutdownTrigger::new());
+        let handler = Arc::new(rpc::Services::default());
+        let server = tokio::spawn(rpc::serve(listener, port, handler, shutdown));
+        let served = dial_for(60_000).await;
+        assert!(served.error.is_none() && !served.is_unserved, "{served:?}");
+        stop.request();
+        server.await.unwrap();
+        assert_eq!(mismatches.get(), 0);
+    }
 }
