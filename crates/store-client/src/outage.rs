@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lifecycle::Backoff;
 use store_api::errors;
+use store_api::verdict::KEY_POLICY_REFUSED;
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -111,11 +112,35 @@ pub(crate) fn is_transient(error: &ClientError) -> bool {
     match error {
         ClientError::Unavailable { .. } | ClientError::OutcomeUnknown { .. } => true,
         ClientError::Answered { code, message } => {
+            // A full store or prefix has the same code as an overloaded server.
+            let is_full = message.starts_with(errors::no_space().message())
+                || message.starts_with(KEY_POLICY_REFUSED);
             matches!(
                 code,
                 Code::Cancelled | Code::DeadlineExceeded | Code::ResourceExhausted
-            ) && !message.starts_with(errors::no_space().message())
+            ) && !is_full
         }
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Status;
+
+    use super::*;
+
+    #[test]
+    fn overload_is_transient_but_a_lack_of_space_is_not() {
+        let full_prefix = "skein: KeyPolicy/shop limits `shop/` to 10 bytes";
+        for (status, expected) in [
+            (errors::too_many_requests(), true),
+            (Status::resource_exhausted("skein: too many calls"), true),
+            (errors::no_space(), false),
+            (Status::resource_exhausted(full_prefix), false),
+        ] {
+            let error = ClientError::from_status(&status);
+            assert_eq!(is_transient(&error), expected, "{status}");
+        }
     }
 }

@@ -7,6 +7,7 @@ use mesh_identity::DirectoryError;
 use proxy_syntax::Diagnostic;
 use serde::Serialize;
 use store_api::errors;
+use store_api::verdict::KEY_POLICY_REFUSED;
 use store_client::{ClientError, WatchError};
 use tonic::Code;
 
@@ -220,7 +221,7 @@ impl From<ClientError> for CommandError {
             ClientError::OutcomeUnknown { .. } => Self::new(ErrorKind::OutcomeUnknown, message),
             ClientError::Unavailable { .. } => Self::new(ErrorKind::Unreachable, message),
             ClientError::BadEndpoint { .. } | ClientError::NoEndpoint => Self::usage(message),
-            ClientError::Answered { message, .. } if message.starts_with(KEY_POLICY_REFUSAL) => {
+            ClientError::Answered { message, .. } if message.starts_with(KEY_POLICY_REFUSED) => {
                 Self::new(ErrorKind::Refused, message.trim_start_matches("skein: "))
             }
             ClientError::Answered { code, message } => Self::failed(match code {
@@ -237,9 +238,6 @@ impl From<ClientError> for CommandError {
         }
     }
 }
-
-/// The start of a server's error for a write that breaks a `KeyPolicy`.
-pub const KEY_POLICY_REFUSAL: &str = "skein: KeyPolicy/";
 
 pub(crate) const PERMISSION_REMEDY: &str = "check `skein user get` and `skein role get`, or ask a \
     user with the root role for access; without --user, the user is the Common Name of --cert";

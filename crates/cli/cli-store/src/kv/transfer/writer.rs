@@ -5,11 +5,12 @@
 
 use std::cell::Cell;
 
-use cli_base::error::{CommandError, ErrorKind, KEY_POLICY_REFUSAL};
+use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::escape;
 use store_api::errors;
 use store_api::etcdserverpb::{PutRequest, TxnRequest, TxnResponse};
 use store_api::mvccpb::KeyValue;
+use store_api::verdict::KEY_POLICY_REFUSED;
 use store_client::{Client, ClientError};
 
 use super::file::Entry;
@@ -112,7 +113,7 @@ impl<'a> Writer<'a> {
         }
         while !changes.is_empty() {
             let mut sent = self.send(changes, permission_check).await;
-            if matches!(&sent, Err(error) if error.to_string().starts_with(KEY_POLICY_REFUSAL)) {
+            if matches!(&sent, Err(error) if error.to_string().starts_with(KEY_POLICY_REFUSED)) {
                 sent = match self.send(changes, format_check).await {
                     // A value that fits only a put is checked when it is written.
                     Err(error) if exceeds_limit(&error) => {
