@@ -37,7 +37,8 @@ pub struct KeyPolicySpec {
     /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<KeyHistorySpec>,
-    /// The format of every value. Locks, elections and empty values with a lease are exempt.
+    /// The format of every value. Empty values with a lease are exempt, as are the locks and
+    /// elections of Skein, etcd, npm's `etcd3` and `etcd3gw`.
     ///
     /// Default: `json` with a `schema`, otherwise unchecked.
     #[serde(default, skip_serializing_if = "Option::is_none")]

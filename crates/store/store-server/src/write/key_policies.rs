@@ -191,9 +191,25 @@ fn value_to_check<'a>(image: &'a Image, put: &'a PutOp) -> Option<&'a [u8]> {
     (!is_lock(&put.key, value, lease)).then_some(value)
 }
 
-/// Whether a key belongs to a lock or an election, and so needs no format.
+/// Whether a key belongs to a lock or an election, and so needs no format. A lease alone is not
+/// enough, because service registrations have one too, and are often named after it.
 pub fn is_lock(key: &[u8], value: &[u8], lease: i64) -> bool {
-    lease != 0 && (value.is_empty() || key.ends_with(format!("/{lease:x}").as_bytes()))
+    // etcd's recipe: `NAME/LEASE`, in hexadecimal.
+    let is_of_etcd = || key.ends_with(format!("/{lease:x}").as_bytes());
+    // npm's `etcd3`: `election/NAME/LEASE`, in decimal, after any namespace.
+    let is_of_etcd3 = || {
+        let mut parents = key.rsplit(|byte| *byte == b'/').skip(2);
+        key.ends_with(format!("/{lease}").as_bytes()) && parents.any(|it| it == b"election")
+    };
+    // `etcd3gw`: `/locks/NAME`, with a UUID as the value.
+    let is_of_etcd3gw = || key.starts_with(b"/locks/") && is_uuid(value);
+    lease != 0 && (value.is_empty() || is_of_etcd() || is_of_etcd3() || is_of_etcd3gw())
+}
+
+fn is_uuid(text: &[u8]) -> bool {
+    let groups = text.split(|byte| *byte == b'-');
+    groups.map(<[u8]>::len).eq([8, 4, 4, 4, 12])
+        && text.iter().all(|it| it.is_ascii_hexdigit() || *it == b'-')
 }
 
 fn may_exceed(policy: &KeyPolicy, command: &Command, limit: u64) -> bool {
@@ -244,6 +260,30 @@ mod tests {
     use store_mvcc::GrantOp;
 
     use super::*;
+
+    #[test]
+    fn only_the_known_recipes_count_as_locks() {
+        const UUID: &str = "0b9d1c52-ea01-11f0-8de9-0242ac120002";
+        for (key, value, is_exempt) in [
+            ("shop/job", "", true),
+            ("shop/job/1a", "n1", true),
+            ("election/leader/26", "n1", true),
+            ("shop/election/leader/26", "n1", true),
+            ("/locks/job", UUID, true),
+            ("shop/instances/26", "n1", false),
+            ("shop/election/26", "n1", false),
+            ("shop/selection/a/26", "n1", false),
+            ("shop/election/leader/126", "n1", false),
+            ("shop/locks/job", UUID, false),
+            ("/locks/job", "n1", false),
+            ("/locks/job", &UUID.replace('b', "x"), false),
+            ("/locks/job", &format!("{UUID}-"), false),
+        ] {
+            let with_lease = |lease| is_lock(key.as_bytes(), value.as_bytes(), lease);
+            assert_eq!(with_lease(26), is_exempt, "{key} {value}");
+            assert!(!with_lease(0), "{key} {value}");
+        }
+    }
 
     #[test]
     fn an_election_is_exempt_for_as_long_as_it_has_its_lease() {
