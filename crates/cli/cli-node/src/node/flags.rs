@@ -278,7 +278,8 @@ pub struct Node {
     #[arg(long, value_name = "SIZE", help_heading = STORE_LIMITS)]
     pub(super) quota: Option<Size>,
 
-    /// How long to keep history before compacting it [default: 1h]
+    /// How long to keep history before compacting it, up to 365d; unlike in etcd, 0s does not
+    /// disable compaction [default: 1h]
     #[arg(long, visible_alias = "history-keep", value_name = "DURATION", help_heading = STORE_LIMITS)]
     #[serde(alias = "history-keep")]
     pub(super) history_retention: Option<Time>,

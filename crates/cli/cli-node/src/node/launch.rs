@@ -36,6 +36,12 @@ pub(super) fn run(
         if let Some(notice) = settings.notice {
             tracing::warn!("{notice}");
         }
+        if settings.options.limits.history.retention.is_zero() {
+            tracing::warn!(
+                "--history-retention 0s does not disable compaction, as 0 does in etcd: it keeps only \
+                 --history-min-revisions; to keep more, set it to 365d and raise --history-max-bytes"
+            );
+        }
         settings.outbound.install();
         run_node(settings.options, settings.after_start)
     });
