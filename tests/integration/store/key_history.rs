@@ -125,6 +125,8 @@ fn changes_are_previewed_checked_and_undone() {
     apply_and_prune(&mesh);
     a_write_after_the_preview(&mesh);
     formats(&mesh);
+    refused_previews(&mesh);
+    a_lock_in_a_full_prefix(&mesh);
     the_largest_change(&mesh);
 }
 
@@ -256,6 +258,37 @@ fn formats(mesh: &Mesh) {
     assert_stderr(import("{"), 3, "typed/c");
     import("{}").ok();
     assert_eq!(stored(mesh, "typed/"), "c={} old={");
+}
+
+fn refused_previews(mesh: &Mesh) {
+    let kv = |line: &str, input: &str| pipe(mesh, &format!("kv {line} -f - --prefix int/"), input);
+    let broken = write(mesh, "put int/workers four");
+    write(mesh, "put int/workers 4");
+    mesh.apply("{kind: KeyPolicy, name: int, prefix: int/workers, schema: {type: integer}}");
+    for line in ["diff", "diff --exit-code", "apply --dry-run"] {
+        let refused = kv(line, "workers_pool: 1.5").exits(3);
+        let (stdout, stderr) = (refused.stdout, refused.stderr);
+        assert!(stderr.contains("start with `int/workers`"), "{stderr}");
+        assert!(stdout.contains("1 to create\n"), "{stdout}");
+    }
+    let refused = kv("diff -o json", "workers: 1.5").exits(3).json();
+    assert!(refused["refusal"].is_string(), "{refused}");
+    let accepted = kv("diff --exit-code -o json", "workers: 5").exits(5).json();
+    assert_eq!(accepted["policies_checked"], true);
+    // Without a flag, the refusal comes before the question.
+    for flag in ["--dry-run", ""] {
+        let restore = run(mesh, &format!("kv restore int/ --to {broken} {flag}"));
+        assert_stderr(restore, 3, "first relax the policy");
+    }
+    assert_eq!(stored(mesh, "int/"), "workers=4");
+}
+
+fn a_lock_in_a_full_prefix(mesh: &Mesh) {
+    mesh.apply("{kind: KeyPolicy, name: full, prefix: full/, max_size: 10B}");
+    for flag in ["", "--no-wait"] {
+        let lock = run(mesh, &format!("lock full/job {flag} -- true"));
+        assert_stderr(lock, 3, "KeyPolicy/full limits `full/`");
+    }
 }
 
 fn the_largest_change(mesh: &Mesh) {

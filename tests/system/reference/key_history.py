@@ -22,6 +22,8 @@ def check_and_restore(deployment: Deployment) -> None:
     laptop, key = deployment.laptop, f"{PREFIX}tea"
     broken = laptop.attempt(*_etcdctl(deployment), "put", key, '{"cents":')
     confirm(broken.returncode and f"KeyPolicy/prices refuses `{key}`" in broken.stderr, "a broken price is refused")
+    diff = laptop.attempt("skein", "kv", "diff", "-f-", f"--prefix={PREFIX}", "--timeout=60s", stdin="tea: '{'")
+    confirm(diff.returncode == 3 and f"refuses `{key}`" in diff.stderr, "its preview is refused too")
     history = deployment.operate("kv", "history", PREFIX, "--prefix", "-o", "json")
     authors = re.findall(r'"author":\s*"([^"]*)"', history)
     check_equal(f"the latest authors in {history}", authors[:4], ["shop", "shop", "admin", "admin"])

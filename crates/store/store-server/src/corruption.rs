@@ -39,7 +39,7 @@ pub(crate) fn check_path(store: &Store, path: &str) -> Result<(), Status> {
         return Ok(());
     }
     check(store)?;
-    if path.starts_with("/etcdserverpb.KV/") || path.starts_with("/keyspb.Keys/") {
+    if path.starts_with("/etcdserverpb.KV/") || path.starts_with("/keyspb.") {
         store.check_image(alarms::check_read)?;
     }
     Ok(())

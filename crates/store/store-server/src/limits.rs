@@ -32,6 +32,8 @@ pub(crate) const SNAPSHOTS_MAX: usize = 4;
 
 /// The number of reads that `keyspb.Keys` runs at once. Others wait.
 pub(crate) const KEY_SCANS_MAX: usize = 4;
+/// The number of checks that `keyspb.Previews` runs at once. Others wait, but no write does.
+pub(crate) const KEY_PREVIEWS_MAX: usize = 2;
 /// A snapshot download is aborted when its client reads nothing for this long.
 pub(crate) const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Metrics pages that are rendered concurrently. Further requests wait.

@@ -309,7 +309,7 @@ impl Writer {
     }
 
     /// Rejects what no leader would accept, so that it does not wait for one.
-    fn validate(&self, proposal: &Proposal, limit: TxnLimit) -> Result<(), Status> {
+    pub(crate) fn validate(&self, proposal: &Proposal, limit: TxnLimit) -> Result<(), Status> {
         let ops_max = match limit {
             TxnLimit::Client => self.inner.limits.txn_ops,
             TxnLimit::Internal => usize::MAX,

@@ -73,13 +73,13 @@ class StorePages:
         encoded = base64.b64encode(key.encode()).decode()
         return {"delete": {"key_base64": encoded, "mod_revision": shown["mod_revision"]}}
 
-    def preview(self, ui: str, text: str) -> None:
+    def preview(self, ui: str, text: str, *outcome: str) -> None:
         self.browser.open(ui + DB)
         follow(self.browser, "#edit")
         self.browser.script("document.getElementById('draft').select()")
         self.browser.devtools("Input.insertText", text=text)
         follow(self.browser, "#preview")
-        self.browser.expect("#commit")
+        self.browser.expect(*outcome or ("#commit",))
 
     def commit(self, *outcome: str) -> None:
         follow(self.browser, "#commit")
@@ -118,9 +118,10 @@ class StorePages:
         assert self.stored() == "[\\r\n2]"
 
     def refuse_a_broken_value_and_a_viewer(self) -> None:
-        for ui, text, reason in ((self.editor, "[", "KeyPolicy/shop"), (self.viewer, "4", "viewer")):
-            self.preview(ui, text)
-            self.commit(".notice.bad", reason)
+        self.preview(self.editor, "[", ".notice.bad", "KeyPolicy/shop")
+        assert not self.browser.texts("#commit")
+        self.preview(self.viewer, "4")
+        self.commit(".notice.bad", "viewer")
         assert self.stored() == "[\\r\n2]"
 
     def create_and_delete(self) -> None:
@@ -153,6 +154,7 @@ class StorePages:
         for action, reason in (
             (creation("shop/db"), "already exists"),
             (creation("shop/"), "needs a name"),
+            (creation("shop/new", "["), "KeyPolicy/shop"),
             (creation("/skein/new"), "own keys"),
             (self.deletion("/skein/config/default/KeyPolicy/shop"), "own keys"),
         ):
@@ -161,7 +163,6 @@ class StorePages:
         refused = [
             (self.viewer, creation("shop/new"), "viewer"),
             (self.viewer, self.deletion("shop/db"), "viewer"),
-            (self.editor, creation("shop/new", "["), "KeyPolicy/shop"),
             (self.editor, creation("late"), "since the preview"),
             (self.editor, self.deletion("shop/note"), "since the preview"),
         ]

@@ -2,6 +2,7 @@
 
 use store_api::errors;
 use store_api::keyspb::keys_client::KeysClient;
+use store_api::keyspb::previews_client::PreviewsClient;
 use store_api::keyspb::{
     CommitRequest, EraseRequest, EraseResponse, HistoryRequest, HistoryResponse,
     PlanRestoreRequest, PlanRestoreResponse, UsageRequest,
@@ -45,6 +46,61 @@ pub async fn commit(store: &Client, request: &CommitRequest) -> Result<i64, Comm
         Ok(response.into_inner().revision)
     };
     Box::pin(store.write_once(call)).await.map_err(classify)
+}
+
+/// What a server predicts for a commit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Prediction {
+    /// It passes every check.
+    Accepted,
+    /// It would fail with this error.
+    Refused(String),
+    /// Not every check could run, as this warning explains.
+    Unchecked(String),
+}
+
+impl Prediction {
+    /// The prediction if the server could not be asked.
+    pub fn unknown(cause: impl std::fmt::Display) -> Self {
+        Self::Unchecked(format!("the key policies were not checked: {cause}"))
+    }
+}
+
+/// Runs the checks of [`commit`], and writes nothing.
+pub async fn predict(store: &Client, request: &CommitRequest) -> Result<Prediction, CommandError> {
+    if request.writes.is_empty() {
+        return Ok(Prediction::Accepted);
+    }
+    let call = |channel| async move { PreviewsClient::new(channel).check(request.clone()).await };
+    let response = match Box::pin(store.read(call)).await {
+        Ok(response) => response.into_inner(),
+        Err(error) if is_unknown_method(&error) => {
+            return Ok(Prediction::unknown("the server is older than 0.6"));
+        }
+        Err(error) => return Err(error.into()),
+    };
+    if !response.refusal.is_empty() {
+        let message = response.refusal.trim_start_matches("skein: ");
+        return Ok(Prediction::Refused(message.to_owned()));
+    }
+    if response.unchecked_sizes.is_empty() {
+        return Ok(Prediction::Accepted);
+    }
+    Ok(Prediction::Unchecked(format!(
+        "the max_size of KeyPolicy/{} was not checked: that needs permission to read the policy's \
+         whole prefix",
+        response.unchecked_sizes.join(" and KeyPolicy/")
+    )))
+}
+
+/// A server denies viewers and services the methods that it does not know. A missing permission for
+/// a key has etcd's text instead.
+fn is_unknown_method(error: &ClientError) -> bool {
+    let ClientError::Answered { code, message } = error else {
+        return false;
+    };
+    *code == Code::Unimplemented
+        || (*code == Code::PermissionDenied && message != errors::permission_denied().message())
 }
 
 /// Removes earlier values of a key.

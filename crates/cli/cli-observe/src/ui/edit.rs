@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use cli_base::client::keys::{Prediction, predict};
 use cli_base::output::escape;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -68,24 +69,24 @@ impl Editor {
     pub(super) async fn run(&self, store: &Client, body: &[u8]) -> Result<Bytes, ClientError> {
         let action: Action = serde_json::from_slice(body)
             .map_err(|error| invalid(format!("invalid request: {error}")))?;
-        let response = match action {
+        let mut plan = match action {
             Action::Edit {
                 key_base64,
                 mod_revision,
                 text,
-            } => self.preview(plan_edit(store, decode(&key_base64)?, mod_revision, text).await?),
-            Action::Create { key, text } => self.preview(plan_create(store, key, text).await?),
+            } => plan_edit(store, decode(&key_base64)?, mod_revision, text).await?,
+            Action::Create { key, text } => plan_create(store, key, text).await?,
             Action::Delete {
                 key_base64,
                 mod_revision,
-            } => self.preview(plan_delete(store, decode(&key_base64)?, mod_revision).await?),
+            } => plan_delete(store, decode(&key_base64)?, mod_revision).await?,
             Action::Restore {
                 key_base64,
                 prefix,
                 revision,
             } => {
                 let key = decode(&key_base64)?;
-                self.preview(plan_restore(store, Selection { key, prefix }, revision).await?)
+                plan_restore(store, Selection { key, prefix }, revision).await?
             }
             Action::Commit { id } => {
                 let request = self.take(&id)?;
@@ -94,10 +95,19 @@ impl Editor {
                     async move { KeysClient::new(channel).commit(request).await }
                 });
                 let revision = Box::pin(writing).await?.into_inner().revision;
-                json!({ "revision": revision })
+                return Ok(json!({ "revision": revision }).to_string().into());
             }
         };
-        Ok(response.to_string().into())
+        let prediction = predict(store, &plan.commit).await;
+        match prediction.unwrap_or_else(Prediction::unknown) {
+            Prediction::Accepted => {}
+            Prediction::Refused(message) => return Err(invalid(message)),
+            Prediction::Unchecked(warning) => {
+                let earlier = plan.warning.map(|it| it + " ").unwrap_or_default();
+                plan.warning = Some(format!("{earlier}Note that {warning}."));
+            }
+        }
+        Ok(self.preview(plan).to_string().into())
     }
 
     fn preview(&self, plan: Plan) -> Value {

@@ -291,6 +291,7 @@ mod tests {
         let target = methods::describe("Keys/Commit", Some(write_k_v), None);
         assert_eq!(target, json!({ "operations": [{ "put": { "key": "k" } }] }));
         assert!(lines_of("/keyspb.Keys/History").is_empty());
+        assert!(lines_of("/keyspb.Previews/Check").is_empty());
     }
 
     #[test]

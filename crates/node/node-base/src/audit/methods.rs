@@ -20,6 +20,7 @@ pub(super) use self::control::{is_repetition, refusal_in};
 const ROUTINE: &[(&str, &[&str])] = &[
     ("KV", &["Range", "RangeStream"]),
     ("Keys", &["History", "PlanRestore", "Search", "Usage"]),
+    ("Previews", &["Check"]),
     ("Watch", &["Watch"]),
     (
         "Lease",
@@ -120,6 +121,7 @@ fn of_request(action: &str, request: Bytes, response: Option<&dyn Any>) -> Optio
         ("Keys", name @ ("History" | "PlanRestore" | "Search" | "Commit" | "Erase")) => {
             store::key_history(name, request)
         }
+        ("Previews", "Check") => store::key_history("Commit", request),
         ("Auth", name) => store::accounts(name, request),
         ("Cluster" | "Maintenance" | "Import", name) => store::maintenance(name, request),
         ("Enrollment" | "Identity" | "Fleet" | "Adoption", _) => {

@@ -59,6 +59,7 @@ const METHODS: &[(&str, &[&str])] = &[
         ],
     ),
     ("keyspb.Keys", &["History", "PlanRestore", "Commit"]),
+    ("keyspb.Previews", &["Check"]),
     ("v3lockpb.Lock", &["Lock", "Unlock"]),
     (
         "v3electionpb.Election",

@@ -2,6 +2,7 @@
 
 mod commit;
 mod history;
+mod preview;
 mod search;
 mod usage;
 
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 use rpc::MessageLimits;
 use store_api::keyspb::keys_server::{Keys, KeysServer};
+use store_api::keyspb::previews_server::{Previews, PreviewsServer};
 use store_api::verdict::Proposed;
 use store_api::{errors, keyspb as pb};
 use store_mvcc::{Caller, Command, Image, KeysOp, TxnOp};
@@ -17,7 +19,7 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use crate::auth::guard::caller_of;
-use crate::limits::Limits;
+use crate::limits::{KEY_PREVIEWS_MAX, Limits};
 use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
 use crate::request::held;
@@ -43,6 +45,15 @@ impl KeysService {
         })
     }
 
+    /// Previews get their own permits, because a commit needs one of `scans`.
+    pub(crate) fn into_preview_server(self) -> PreviewsServer<Self> {
+        let scans = Arc::new(Semaphore::new(KEY_PREVIEWS_MAX));
+        PreviewsServer::new(Self { scans, ..self }).with_limits(MessageLimits {
+            request: PROPOSAL_BYTES_MAX,
+            ..MessageLimits::default()
+        })
+    }
+
     /// Runs `read` on a linearizable image, and on a blocking thread.
     async fn read<Q: Send + 'static, R: Send + 'static>(
         &self,
@@ -62,6 +73,20 @@ impl KeysService {
         });
         task.await
             .map_err(|error| Status::internal(format!("skein: the read failed: {error}")))?
+    }
+}
+
+impl Previews for KeysService {
+    async fn check(
+        &self,
+        request: Request<pb::CommitRequest>,
+    ) -> Result<Response<pb::CheckResponse>, Status> {
+        let (writer, write_bytes_max) = (self.writer.clone(), self.limits.request_bytes);
+        writer.wait_for_cluster_version().await;
+        let checked = self.read(request, move |image, caller, request| {
+            preview::check(&writer, image, caller, request, write_bytes_max)
+        });
+        checked.await.map(Response::new)
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use store_api::verdict::Proposed;
+use store_api::verdict::{KEY_POLICY_REFUSED, Proposed};
 use store_mvcc::{
     Caller, Command, Image, KeyPolicy, Machine, Proposal, PutOp, SharedKeyValue, printable,
 };
@@ -104,12 +104,8 @@ impl KeyPolicies {
     ) -> Result<(), Status> {
         let permit = Arc::clone(&self.checks).acquire_owned().await;
         let checked = host::spawn_blocking(move || {
-            let (_permit, deadline) = (permit, Instant::now() + CHECK_TIMEOUT);
-            affected(&image, &command).try_for_each(|policy| {
-                let rules = self.rules(&image, policy);
-                check_values(&image, policy, &rules, &command, deadline)?;
-                check_size(&image, policy, &rules, &command)
-            })
+            let _permit = permit;
+            self.check_blocking(&image, &command, |_| true)
         });
         let failed = |error| {
             Err(Status::internal(format!(
@@ -120,6 +116,25 @@ impl KeyPolicies {
             .await
             .unwrap_or_else(failed)
             .map_err(|status| Proposed::No.mark(status))
+    }
+
+    /// Like [`KeyPolicies::check`], on this thread. A size limit is checked only if `checks_size`
+    /// returns true for its policy.
+    pub(crate) fn check_blocking(
+        &self,
+        image: &Image,
+        command: &Command,
+        mut checks_size: impl FnMut(&KeyPolicy) -> bool,
+    ) -> Result<(), Status> {
+        let deadline = Instant::now() + CHECK_TIMEOUT;
+        affected(image, command).try_for_each(|policy| {
+            let rules = self.rules(image, policy);
+            check_values(image, policy, &rules, command, deadline)?;
+            match rules.max_size {
+                Some(limit) if checks_size(policy) => check_size(image, policy, limit, command),
+                _ => Ok(()),
+            }
+        })
     }
 }
 
@@ -167,7 +182,9 @@ fn check_values(
             result = checked.map_err(|problem| {
                 let (name, key) = (policy.name(), printable(&put.key));
                 Status::invalid_argument(format!(
-                    "skein: KeyPolicy/{name} refuses `{key}`: {problem}"
+                    "{KEY_POLICY_REFUSED}{name} refuses `{key}`: {problem} (the policy covers all \
+                     keys that start with `{}`)",
+                    printable(&policy.prefix)
                 ))
             });
         }
@@ -223,15 +240,12 @@ fn may_exceed(policy: &KeyPolicy, command: &Command, limit: u64) -> bool {
 fn check_size(
     image: &Image,
     policy: &KeyPolicy,
-    rules: &KeyRules,
+    limit: u64,
     command: &Command,
 ) -> Result<(), Status> {
-    let Some(limit) = rules
-        .max_size
-        .filter(|limit| may_exceed(policy, command, *limit))
-    else {
+    if !may_exceed(policy, command, limit) {
         return Ok(());
-    };
+    }
     let mut trial = Machine::from_image(image.clone());
     trial.apply(&Proposal {
         config_guard: Some(image.config_revision()),
@@ -245,8 +259,8 @@ fn check_size(
     {
         Some(KeyPolicy { size, .. }) if *size > limit.max(policy.size) => {
             Err(Status::resource_exhausted(format!(
-                "skein: KeyPolicy/{} limits `{}` to {limit} bytes, and this write needs {size}; delete \
-             keys, or raise max_size",
+                "{KEY_POLICY_REFUSED}{} limits `{}` to {limit} bytes, and this write needs {size}; \
+                 delete keys, or raise max_size",
                 policy.name(),
                 printable(&policy.prefix)
             )))

@@ -33,7 +33,7 @@ names are joined with `/`. Keys with a lease are left alone.")]
 pub struct Apply {
     #[command(flatten)]
     source: Source,
-    /// Show the changes without writing them
+    /// Show and check the changes without writing them
     #[arg(long)]
     dry_run: bool,
     /// Fail if a key below the prefix was written or deleted after this revision (see `kv diff`)
@@ -48,7 +48,8 @@ Examples:
   skein kv diff -f keys/ --prefix shop/
   skein kv diff -f keys/ --prefix shop/ --prune --exit-code
 
-Extra keys in the store are always listed, but count as a difference only with --prune.")]
+Extra keys in the store are always listed, but count as a difference only with --prune. The exit
+code is 3 if a KeyPolicy or a limit would refuse the changes.")]
 pub struct Diff {
     #[command(flatten)]
     source: Source,

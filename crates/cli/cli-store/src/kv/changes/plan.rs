@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 
 use bytes::Bytes;
-use cli_base::client::keys;
+use cli_base::client::keys::{self, Prediction};
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Output, StyledReport, TextWriter, escape};
 use serde::Serialize;
@@ -156,21 +156,21 @@ impl Plan {
             );
         }
         report.dry_run = mode == Mode::DryRun;
+        if mode != Mode::Write {
+            report.check(store, &request, output).await?;
+        }
         if !report.dry_run && !request.writes.is_empty() {
             if mode == Mode::Ask {
                 approve(&report, "Write these changes?").await?;
                 report.was_previewed = true;
             }
-            let revision = keys::commit(store, &request).await.map_err(|mut error| {
-                if report.restored_revision.is_some() && error.message.starts_with("KeyPolicy/") {
-                    error.message +=
-                        "; to restore anyway, first relax the policy, but keep its `history`";
-                }
-                error
-            })?;
+            let revision = keys::commit(store, &request)
+                .await
+                .map_err(|error| report.with_remedy(error))?;
             report.revision = Some(revision);
             report.undo = Some(restore_command(&self.selection, revision - 1));
         }
+        report.policies_checked |= !report.dry_run;
         output.show(&report)
     }
 
@@ -243,12 +243,49 @@ pub(super) struct PlanReport {
     /// Keys that are not written, because they have a lease.
     leased: Vec<Key>,
     pub(super) hidden_files: Vec<String>,
+    /// Whether every policy was checked, by the preview or by the write.
+    policies_checked: bool,
+    /// The error that the write would get.
+    refusal: Option<String>,
     undo: Option<String>,
     #[serde(skip)]
     was_previewed: bool,
 }
 
 impl PlanReport {
+    /// Runs the checks of the commit. If they refuse it, shows the changes and fails.
+    async fn check(
+        &mut self,
+        store: &Client,
+        request: &CommitRequest,
+        output: &mut Output<'_>,
+    ) -> Result<(), CommandError> {
+        let prediction = match keys::predict(store, request).await {
+            // The commit checks anyway, so busy previews must not prevent a restore.
+            Err(error) if !self.dry_run => Prediction::unknown(error),
+            prediction => prediction?,
+        };
+        self.policies_checked = !matches!(prediction, Prediction::Unchecked(_));
+        match prediction {
+            Prediction::Accepted => {}
+            Prediction::Unchecked(warning) => output.note(&format!("warning: {warning}")),
+            Prediction::Refused(message) => {
+                self.refusal = Some(message.clone());
+                // A closed output must not hide the refusal.
+                let _ = output.show(self);
+                return Err(self.with_remedy(CommandError::new(ErrorKind::Refused, message)));
+            }
+        }
+        Ok(())
+    }
+
+    fn with_remedy(&self, mut error: CommandError) -> CommandError {
+        if self.restored_revision.is_some() && error.message.starts_with("KeyPolicy/") {
+            error.message += "; to restore anyway, first relax the policy, but keep its `history`";
+        }
+        error
+    }
+
     fn write_keys(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         for change in &self.changes {
             change.write(out, "")?;
@@ -284,7 +321,7 @@ impl StyledReport for PlanReport {
         };
         match (self.restored_revision, self.revision) {
             (Some(target), _) => writeln!(out, "{counts} for the state of revision {target}"),
-            (_, Some(revision)) if self.dry_run => {
+            (_, Some(revision)) if self.dry_run && self.refusal.is_none() => {
                 writeln!(
                     out,
                     "{counts}; to apply only this, pass --if-revision {revision}"

@@ -44,6 +44,7 @@ const VIEWER_METHODS: Methods = &[
         "keyspb.Keys",
         &["History", "PlanRestore", "Search", "Usage"],
     ),
+    ("keyspb.Previews", &["Check"]),
     (MESH, &["Explain", "Graph"]),
     (VIEWS, &["Query"]),
     (
@@ -208,6 +209,7 @@ mod tests {
             ("/v3/kv/put", "tfsa"),
             ("/keyspb.Keys/History", "tfsav"),
             ("/keyspb.Keys/Commit", "tfsa"),
+            ("/keyspb.Previews/Check", "tfsav"),
             ("/etcdserverpb.Lease/LeaseKeepAlive", "tfsa"),
             ("/etcdserverpb.Maintenance/Snapshot", "tfsa"),
             ("/v3beta/auth/disable", ""),

@@ -13,9 +13,10 @@ use store_api::etcdserverpb::{
 use store_api::keyspb::content::State;
 use store_api::keyspb::keys_client::KeysClient;
 use store_api::keyspb::plan_restore_request::Target;
+use store_api::keyspb::previews_client::PreviewsClient;
 use store_api::keyspb::{
-    CommitRequest, EraseRequest, HistoryRequest, HistoryResponse, PlanRestoreRequest,
-    PlanRestoreResponse, Selection, UsageRequest, UsageResponse,
+    CheckResponse, CommitRequest, EraseRequest, HistoryRequest, HistoryResponse,
+    PlanRestoreRequest, PlanRestoreResponse, Selection, UsageRequest, UsageResponse,
 };
 use store_client::prefix_end;
 use tonic::transport::Channel;
@@ -139,6 +140,11 @@ impl Session {
             .await?
             .into_inner()
             .revision)
+    }
+
+    pub(super) async fn preview(&self, request: CommitRequest) -> Result<CheckResponse, Status> {
+        let mut previews = PreviewsClient::new(self.channel.clone());
+        Ok(previews.check(self.request(request)).await?.into_inner())
     }
 
     pub(super) async fn restore(&self, key: &str, target: Target) -> Result<i64, Status> {

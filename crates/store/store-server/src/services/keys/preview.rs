@@ -1,0 +1,48 @@
+//! `Previews.Check`: runs the checks of a commit on this node, and proposes nothing.
+
+use store_api::keyspb as pb;
+use store_mvcc::{Caller, Command, Image, KeyRange, KeysOp, Proposal};
+use tonic::{Code, Status};
+
+use super::commit;
+use crate::write::{TxnLimit, Writer};
+
+/// Blocks.
+pub(super) fn check(
+    writer: &Writer,
+    image: &Image,
+    caller: &Caller,
+    request: &pb::CommitRequest,
+    write_bytes_max: usize,
+) -> Result<pb::CheckResponse, Status> {
+    let mut unchecked_sizes = Vec::new();
+    let prepared = commit::prepare(image, caller, request, write_bytes_max);
+    let checked = prepared.and_then(|(txn, expected)| {
+        let proposal = Proposal {
+            keys: Some(Box::new(KeysOp::Expect(expected))),
+            ..Proposal::new(Command::Txn(txn))
+        };
+        writer.validate(&proposal, TxnLimit::Internal)?;
+        let policies = writer.policies();
+        policies.check_blocking(image, &proposal.command, |policy| {
+            // Even a bare yes or no would reveal the size of the other keys, by bisection.
+            let range = KeyRange::prefix(policy.prefix.clone());
+            let is_readable = image.auth().check_read(caller, &range).is_ok();
+            if !is_readable {
+                unchecked_sizes.push(policy.name());
+            }
+            is_readable
+        })
+    });
+    match checked {
+        Ok(()) => Ok(pb::CheckResponse {
+            refusal: String::new(),
+            unchecked_sizes,
+        }),
+        Err(status) if status.code() == Code::PermissionDenied => Err(status),
+        Err(status) => Ok(pb::CheckResponse {
+            refusal: status.message().to_owned(),
+            unchecked_sizes: Vec::new(),
+        }),
+    }
+}
