@@ -251,11 +251,15 @@ impl Reference {
                 .rfind(DEFAULT_MARKER)
                 .unwrap_or(description.len()),
         );
-        if let Some(version) = schema["x-since"].as_str() {
+        // Only adjacent releases run together, so every node knows the fields of earlier ones.
+        if let Some(version) = schema["x-since"].as_str()
+            && env!("CARGO_PKG_VERSION").starts_with(&format!("{version}."))
+        {
             write!(description, " Since {version}.").unwrap();
         }
         match self.example(type_name, field) {
             _ if schema.get("const").is_some() => {}
+            Some(value) if value == "true" || value == "false" => {}
             // A long string is only illustrative, but a structured example may be copied.
             Some(value) if value.starts_with('"') && value.len() > EXAMPLE_BYTES_MAX => {
                 let end = value.floor_char_boundary(EXAMPLE_BYTES_MAX);
