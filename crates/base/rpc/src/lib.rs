@@ -31,13 +31,13 @@ pub use http2::client::{Channel, ChannelSettings};
 pub use http2::session::Session;
 pub use identity::{CommonName, peer};
 pub use memory::backlog::{TrackedResponseBody, tracked};
-pub use memory::budget::Reservation;
 pub use memory::budget::held::HeldMemory;
 pub use memory::budget::tenant::handle_as_tenant;
+pub use memory::budget::{Reservation, reserve};
 pub use methods::{buffer_request, peek_request, replace_request, unary};
 pub use metrics::{CallMetrics, MethodInfo};
 pub use observer::{CallObserver, Observer, observer};
-pub use serve::{Port, PortServer, client_address, serve};
+pub use serve::{Port, PortServer, client_address, is_client_encrypted, serve};
 pub use service::{
     Answering, Call, Handler, InProcess, MessageLimits, ResetOnShutdown, Revoked, Service,
     Services, method, no_such_method, reject,

@@ -55,12 +55,24 @@ const CALLS_MAX: u32 = 200;
 
 tokio::task_local! {
     /// The client of the connection whose call is being handled.
-    static CLIENT: SocketAddr;
+    static CLIENT: Client;
+}
+
+struct Client {
+    address: SocketAddr,
+    is_encrypted: bool,
 }
 
 /// The address of the client whose call is being handled; `None` for an in-process call.
 pub fn client_address() -> Option<SocketAddr> {
-    CLIENT.try_with(|client| *client).ok()
+    CLIENT.try_with(|client| client.address).ok()
+}
+
+/// Whether the call that is being handled has arrived over TLS.
+pub fn is_client_encrypted() -> bool {
+    CLIENT
+        .try_with(|client| client.is_encrypted)
+        .unwrap_or(false)
 }
 
 /// The settings and counters of a port.
@@ -240,6 +252,10 @@ impl Accepted {
         };
         let (is_http2, mut connection) = opened.flatten().ok_or(CloseReason::Lost)?;
         let (accepted, is_agent) = (self.clone(), (self.port.is_agent)(&identity));
+        let client = Client {
+            address: self.client,
+            is_encrypted: identity.is_tls(),
+        };
         let serving = async move {
             if is_agent {
                 // If this fails, the port's runtime keeps polling the socket for readiness.
@@ -247,7 +263,7 @@ impl Accepted {
             }
             accepted.serve_calls(connection, is_http2, identity).await
         };
-        let serving = CONNECTION.scope(self.budget.clone(), CLIENT.scope(self.client, serving));
+        let serving = CONNECTION.scope(self.budget.clone(), CLIENT.scope(client, serving));
         let ended = threads::run(is_agent.then_some(&AGENTS), serving.boxed()).await;
         ended.unwrap_or(Err(CloseReason::Lost))
     }

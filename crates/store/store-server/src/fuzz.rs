@@ -22,6 +22,7 @@ type Feed = fn(&[u8]);
 /// The fuzz targets, by name.
 pub const TARGETS: &[(&str, Feed)] = &[
     ("json_calls", gateway::fuzz::calls),
+    ("key_requests", gateway::fuzz_key_requests),
     ("member_calls", member_calls),
     ("token", token),
     ("watch_requests", watch::fuzz::requests),

@@ -1,4 +1,4 @@
-//! etcd's JSON gateway and HTTP pages, served next to gRPC on the client port.
+//! etcd's JSON gateway, HTTP pages and plain HTTP for keys, served next to gRPC on the client port.
 //!
 //! A JSON request is transcoded to the corresponding gRPC call and goes through the same services
 //! as a gRPC client's, so no message needs its own code here. gRPC calls bypass the gateway.
@@ -8,6 +8,7 @@ mod call;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod keys;
 mod operation;
 mod pages;
 mod routes;
@@ -25,6 +26,10 @@ use crate::auth::guard::GuardedServices;
 use self::pages::Page;
 use self::routes::Methods;
 
+#[cfg(any(test, fuzzing))]
+pub(crate) use self::keys::fuzz::requests as fuzz_key_requests;
+pub(crate) use self::keys::{HttpKeys, KeyReader};
+pub use self::keys::{KEYS_PATH, KeyQuery, check_browser, is_key_path, key_error};
 pub use self::operation::{Operation, reject, rejection};
 pub use self::pages::MetricsText;
 pub(crate) use self::pages::Pages;
@@ -34,12 +39,14 @@ pub(crate) fn with_gateway(
     services: GuardedServices,
     calls: &CallMetrics,
     pages: Pages,
+    keys: HttpKeys,
 ) -> Arc<dyn Handler> {
     Arc::new(Gateway(Arc::new(Shared {
         methods: Methods::all(),
         counted: calls.counting(services.clone()),
         services,
         pages,
+        keys,
     })))
 }
 
@@ -51,6 +58,7 @@ struct Shared {
     /// `services` with call metrics. As in etcd, a JSON request counts as its gRPC call.
     counted: Arc<dyn Handler>,
     pages: Pages,
+    keys: HttpKeys,
 }
 
 impl Handler for Gateway {
@@ -59,6 +67,11 @@ impl Handler for Gateway {
             return self.0.counted.handle(call);
         }
         let shared = Arc::clone(&self.0);
+        if is_key_path(call.uri().path()) {
+            // A waiting request keeps its future, so that has neither a head nor the gateway's state.
+            let call = Box::new(call);
+            return Box::pin(async move { shared.keys.serve(&shared.counted, call).await });
+        }
         Box::pin(async move { shared.handle_http(call).await })
     }
 }

@@ -35,10 +35,13 @@ pub use auth::passwords::{PasswordError, hash_password};
 pub use corruption::state_error;
 pub use forward::client::PeerChannels;
 pub use forward::data_keys::share_keys;
-pub use gateway::{MetricsText, Operation, reject, rejection};
+pub use gateway::{
+    KEYS_PATH, KeyQuery, MetricsText, Operation, check_browser, is_key_path, key_error, reject,
+    rejection,
+};
 pub use limits::{
-    AUTH_TOKEN_TTL, HistoryLimits, LEASE_TTL_MIN, Limits, QUOTA_BYTES, REMOVE_DEAD_AFTER,
-    REQUEST_BYTES, TXN_OPS,
+    AUTH_TOKEN_TTL, HistoryLimits, JSON_BYTES_MAX, LEASE_TTL_MIN, Limits, QUOTA_BYTES,
+    REMOVE_DEAD_AFTER, REQUEST_BYTES, TXN_OPS,
 };
 pub use membership::autopilot::{Liveness, MemberState, VOTERS_MAX, VOTERS_MIN};
 pub use membership::duplicate::{advertised_at, is_duplicate};

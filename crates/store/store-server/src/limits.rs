@@ -20,12 +20,18 @@ pub const QUOTA_BYTES: RangeInclusive<u64> = 1 << 20..=u64::MAX;
 pub(crate) const REQUEST_SLACK: usize = 5 << 19;
 /// The largest JSON request in bytes, regardless of [`Limits::request_bytes`]: 4 MiB of keys and
 /// values in base64. A larger one gets etcd's "request is too large", even if gRPC would accept it.
-pub(crate) const JSON_BYTES_MAX: usize = 6 << 20;
+pub const JSON_BYTES_MAX: usize = 6 << 20;
 /// The time for a JSON request body to arrive, after which it gets "deadline exceeded". Does not
 /// apply to request streams.
 pub(crate) const JSON_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// JSON of at least this size is transcoded off the runtime thread.
 pub(crate) const JSON_OFFLOAD_BYTES: usize = 128 << 10;
+/// The longest wait of a GET for keys. A request for more gets its 304 after this time.
+pub(crate) const KEY_WAIT_MAX: Duration = Duration::from_secs(600);
+/// What an open GET for keys counts towards the memory that the port holds for its clients.
+pub(crate) const KEY_WAITER_BYTES: usize = 16 << 10;
+/// The most bytes of keys and values in a prefix that a GET renders. More get a 422.
+pub(crate) const KEY_DOCUMENT_BYTES_MAX: usize = 16 << 20;
 /// Concurrent snapshot downloads per node. Each keeps an old image in memory and a thread busy.
 /// Further requests get "too many requests".
 pub(crate) const SNAPSHOTS_MAX: usize = 4;

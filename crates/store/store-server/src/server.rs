@@ -28,10 +28,11 @@ use tonic::metadata::MetadataMap;
 
 use crate::auth::authorizer::Authorizer;
 use crate::auth::guard::GuardedServices;
+use crate::auth::passwords::Passwords;
 use crate::auth::token_sync::TokenSync;
 use crate::compaction;
 use crate::forward::client::{LeaderClient, PeerChannels};
-use crate::gateway::{self, MetricsText, Pages};
+use crate::gateway::{self, HttpKeys, KeyReader, MetricsText, Pages};
 use crate::key_retention;
 use crate::lease::clock::LeaseClock;
 use crate::limits::{KEY_SCANS_MAX, Limits, REQUEST_SLACK};
@@ -257,12 +258,8 @@ impl StoreServer {
             waiters: LocalWaiters::default(),
         };
         let maintenance = self.maintenance();
-        let auth = AuthService::new(
-            writer.clone(),
-            reader.clone(),
-            headers.clone(),
-            &self.limits,
-        );
+        let keys = self.http_keys();
+        let auth = self.auth(keys.passwords.clone());
         let pages = Pages::new(
             store.clone(),
             reader.clone(),
@@ -293,7 +290,21 @@ impl StoreServer {
         let grace_period = require_leader::grace_period(self.store.timings());
         let require_leader = RequireLeader::new(self.store.status_watch(), grace_period);
         let guarded = GuardedServices::new(services, authorizer.clone(), require_leader);
-        gateway::with_gateway(guarded, &self.calls, pages)
+        gateway::with_gateway(guarded, &self.calls, pages, keys)
+    }
+
+    fn auth(&self, passwords: Passwords) -> AuthService {
+        let (writer, reader) = (self.writer.clone(), self.reader.clone());
+        let headers = self.headers.clone();
+        AuthService::new(writer, reader, headers, passwords, &self.limits)
+    }
+
+    fn http_keys(&self) -> HttpKeys {
+        let (authorizer, reader) = (self.authorizer.clone(), self.reader.clone());
+        HttpKeys {
+            reader: KeyReader::new(authorizer, reader, self.hub.clone(), self.limits.clone()),
+            passwords: Passwords::default(),
+        }
     }
 
     fn cluster(&self) -> ClusterService {

@@ -456,7 +456,7 @@ impl ConnectionBudget {
 }
 
 /// Waits for capacity for a response of `bytes`. Returns `None` if it needs no reservation.
-pub(crate) async fn reserve(bytes: usize) -> Option<Reservation> {
+pub async fn reserve(bytes: usize) -> Option<Reservation> {
     if bytes < RESERVED_BYTES_MIN {
         return None;
     }

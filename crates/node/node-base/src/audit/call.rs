@@ -84,7 +84,7 @@ impl Drop for InFlight {
 impl CallRecord {
     fn new(log: AuditLog, call: &Call) -> Self {
         let path = call.uri().path();
-        let (action, page) = match Operation::at(path) {
+        let (action, page) = match Operation::of(call) {
             Operation::Method { service, name } if service.contains('.') => {
                 let service = service.rsplit('.').next().unwrap_or(service);
                 (text(format!("{service}/{name}")), None)

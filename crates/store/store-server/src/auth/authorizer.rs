@@ -15,8 +15,11 @@ use store_mvcc::{Auth, Caller, Command, Image};
 use store_raft::Store;
 use tokio::time::timeout_at;
 use tonic::Status;
+use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::{Extensions, HeaderMap, header};
 
+use crate::auth::basic::{self, Credentials};
+use crate::auth::passwords::Passwords;
 use crate::auth::requirement::Requirement;
 use crate::auth::token_sync::TokenSync;
 use crate::auth::tokens::{TokenHold, Tokens, now_ms};
@@ -38,6 +41,16 @@ pub(crate) struct Authorizer {
     sync: Arc<TokenSync>,
     limits: Limits,
 }
+
+/// The caller of a plain HTTP request.
+pub(crate) struct Login {
+    pub(crate) caller: Caller,
+    _token: Option<TokenHold>,
+}
+
+/// In the extensions of an in-process call, the caller that [`Authorizer::log_in`] has identified.
+#[derive(Clone)]
+struct LoggedIn(Caller);
 
 impl Authorizer {
     pub(crate) fn new(store: Store, reader: Reader, sync: TokenSync, limits: Limits) -> Self {
@@ -135,9 +148,72 @@ impl Authorizer {
         Ok(call)
     }
 
+    /// Identifies the caller of a plain HTTP request, which may also send a password. Calls that
+    /// are made with the request's extensions then run as that caller.
+    ///
+    /// # Errors
+    /// etcd's auth errors, or "too many requests" if the queue of `passwords` is full.
+    pub(crate) async fn log_in(
+        &self,
+        head: &mut Parts,
+        passwords: &Passwords,
+    ) -> Result<Login, Status> {
+        let (headers, extensions) = (&head.headers, &head.extensions);
+        let caller = match basic::credentials(headers).transpose()? {
+            None => (self.authorize_caller(Requirement::User, headers, extensions)).await?,
+            Some(credentials) => {
+                let deadline = LeaderDeadline::of_headers(headers, &self.limits);
+                let verified = self.verify(&credentials, passwords, deadline).await?;
+                if let Some(observer) = rpc::observer(extensions)
+                    && verified != Some(Caller::Anonymous)
+                {
+                    observer.user(&credentials.name);
+                }
+                verified.ok_or_else(errors::auth_failed)?
+            }
+        };
+        let _token = self.hold_token(headers);
+        head.extensions.insert(LoggedIn(caller.clone()));
+        Ok(Login { caller, _token })
+    }
+
+    /// `None` for a wrong password. As with a token, the caller carries the auth revision of the
+    /// check, so a change of the password ends its access.
+    async fn verify(
+        &self,
+        Credentials { name, password }: &Credentials,
+        passwords: &Passwords,
+        deadline: LeaderDeadline,
+    ) -> Result<Option<Caller>, Status> {
+        let account = |image: &Image| {
+            let auth = image.auth();
+            let hash = auth.user(name).and_then(|user| user.password_hash.clone());
+            (auth.is_enabled(), hash, auth.revision())
+        };
+        let verify = async |hash, revision| {
+            let (matches, name) = (
+                passwords.verify(password.clone(), hash).await?,
+                name.clone(),
+            );
+            Ok::<_, Status>(matches.then_some(Caller::User { name, revision }))
+        };
+        let (was_enabled, tried, revision) = self.store.check_image(account);
+        if was_enabled && let Some(caller) = verify(tried.clone(), revision).await? {
+            return Ok(Some(caller));
+        }
+        if has_leader(&self.store.status()) {
+            drop(self.reader.read(deadline, |_| ()).await);
+        }
+        match self.store.check_image(account) {
+            (false, ..) => Ok(Some(Caller::Anonymous)),
+            (true, hash, _) if was_enabled && hash == tried => Ok(None),
+            (true, hash, revision) => verify(hash, revision).await,
+        }
+    }
+
     /// Keeps the call's token from expiring, unless it already has.
-    pub(super) fn hold_token(&self, call: &Call) -> Option<TokenHold> {
-        let token = token(call.headers())?;
+    pub(super) fn hold_token(&self, headers: &HeaderMap) -> Option<TokenHold> {
+        let token = token(headers)?;
         let key = self.store.check_image(|image| image.auth().token_key())?;
         self.sync.tokens.hold(key, token, now_ms())
     }
@@ -174,7 +250,10 @@ impl Authorizer {
             Box::pin(self.wait_for_sync(token, leader_deadline)).await?;
         }
         let check = |image: &Image| {
-            let caller = self.authenticate(requirement, image.auth(), token, extensions.get())?;
+            let caller = match extensions.get() {
+                Some(LoggedIn(caller)) => caller.clone(),
+                None => self.authenticate(requirement, image.auth(), token, extensions.get())?,
+            };
             if let (Some(observer), Caller::User { name, .. }) =
                 (rpc::observer(extensions), &caller)
             {

@@ -49,7 +49,7 @@ struct Inner {
 impl Inner {
     fn handle_authorized(&self, call: Call) -> Answering {
         let is_long_lived = LONG_LIVED.contains(&call.uri().path());
-        let hold = is_long_lived.then(|| self.authorizer.hold_token(&call));
+        let hold = is_long_lived.then(|| self.authorizer.hold_token(call.headers()));
         let responding = self.services.handle(call);
         let Some(hold) = hold.flatten() else {
             return responding;

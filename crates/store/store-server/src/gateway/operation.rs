@@ -8,11 +8,11 @@ use bytes::Bytes;
 use rpc::{Answering, Call};
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http;
+use tonic::codegen::http::{self, Method};
 
 use super::pages::Page;
 use super::routes::Methods;
-use super::{body, error, is_grpc, routes};
+use super::{body, error, is_grpc, keys, routes};
 use crate::request::rejected;
 
 /// The operation that a path of the client port names.
@@ -33,8 +33,20 @@ pub enum Operation<'a> {
 }
 
 impl<'a> Operation<'a> {
-    /// The operation at `path`.
+    /// The operation of `call`. Unlike [`Operation::at`], it distinguishes reads of keys.
+    pub fn of(call: &'a Call) -> Self {
+        let path = call.uri().path();
+        if keys::is_key_path(path) && matches!(*call.method(), Method::GET | Method::HEAD) {
+            return Self::at("/etcdserverpb.KV/Range");
+        }
+        Self::at(path)
+    }
+
+    /// The operation at `path`. The path of a key allows what a transaction does.
     pub fn at(path: &'a str) -> Self {
+        if keys::is_key_path(path) {
+            return Self::at("/etcdserverpb.KV/Txn");
+        }
         match Page::at(path) {
             Some(Page::Version | Page::Health | Page::Checks(_)) => return Self::PublicPage,
             Some(Page::Metrics) => return Self::MetricsPage,
@@ -48,7 +60,9 @@ impl<'a> Operation<'a> {
 
 /// The response that rejects `call` with `status`, in the caller's protocol.
 pub fn rejection(call: &Call, status: Status) -> http::Response<Body> {
-    if is_grpc(call.headers()) {
+    if keys::is_key_path(call.uri().path()) {
+        keys::finish(call.method(), keys::key_error(&status))
+    } else if is_grpc(call.headers()) {
         status.into_http()
     } else {
         error::from_status(&status)
@@ -70,6 +84,9 @@ pub fn reject(call: Call, status: Status) -> Answering {
 async fn transcode_request(call: Call) -> Option<Bytes> {
     static METHODS: LazyLock<Methods> = LazyLock::new(Methods::all);
     let (head, body) = call.into_parts();
+    if keys::is_key_path(head.uri.path()) {
+        return keys::describe(&head);
+    }
     let method = METHODS.find(head.uri.path())?;
     let json = body::read_all(&head.headers, body).await.ok()?;
     let json = (json.len() <= rejected::MESSAGE_BYTES_MAX).then_some(json)?;

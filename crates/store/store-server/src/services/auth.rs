@@ -47,13 +47,14 @@ impl AuthService {
         writer: Writer,
         reader: Reader,
         headers: HeaderBuilder,
+        passwords: Passwords,
         limits: &Limits,
     ) -> Self {
         Self {
             writer,
             reader,
             headers,
-            passwords: Passwords::default(),
+            passwords,
             limits: limits.clone(),
         }
     }

@@ -1,0 +1,257 @@
+//! Renders the keys of a path once for all requests that are open for it.
+//!
+//! A rendering depends only on the keys, never on the caller, whose permission every request
+//! checks on the image that it reads.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use http::HeaderValue;
+use key_document::Encoding;
+use lifecycle::block_in_place;
+use parking_lot::Mutex;
+use rpc::HeldMemory;
+use store_mvcc::{Image, KeyRange, RangeOp, SCAN_BUDGET, SharedKeyValue, printable};
+use tonic::Status;
+
+use super::error::{Refusal, refuse};
+use super::request::{is_prefix, range_of};
+use super::tag;
+use crate::limits::{JSON_OFFLOAD_BYTES, KEY_DOCUMENT_BYTES_MAX};
+use crate::request::offload;
+use crate::request::response::command_error;
+
+const JSON: &str = "application/json";
+
+/// What a request reads.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Selection {
+    pub(super) key: Bytes,
+    pub(super) encoding: Encoding,
+}
+
+/// The response for one state of the keys.
+pub(super) struct Rendering {
+    pub(super) tag: HeaderValue,
+    /// `None` for a missing key.
+    pub(super) content_type: Option<&'static str>,
+    body: Bytes,
+    _memory: HeldMemory,
+}
+
+/// A rendering's body, which stays charged until the last client has read it.
+pub(super) struct SharedBody(pub(super) Arc<Rendering>);
+
+impl AsRef<[u8]> for SharedBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.body
+    }
+}
+
+/// The entries of the open requests. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Cache(Arc<Mutex<HashMap<Selection, Weak<Entry>>>>);
+
+/// Lasts as long as a request for its selection is open.
+pub(super) struct Entry {
+    cache: Cache,
+    selection: Selection,
+    pub(super) range: KeyRange,
+    pub(super) latest: tokio::sync::Mutex<Option<Latest>>,
+}
+
+/// The newest rendering of an entry.
+pub(super) struct Latest {
+    /// The watch hub's epoch. Revisions of different epochs cannot be compared.
+    epoch: u64,
+    /// The newest revision for which `result` is known to hold.
+    revision: i64,
+    keys: usize,
+    result: Result<Arc<Rendering>, Status>,
+}
+
+impl Cache {
+    pub(super) fn entry(&self, selection: Selection) -> Arc<Entry> {
+        let mut entries = self.0.lock();
+        entries
+            .get(&selection)
+            .and_then(Weak::upgrade)
+            .unwrap_or_else(|| {
+                let entry = Arc::new(Entry {
+                    cache: self.clone(),
+                    selection: selection.clone(),
+                    range: range_of(selection.key.clone()),
+                    latest: tokio::sync::Mutex::default(),
+                });
+                entries.insert(selection, Arc::downgrade(&entry));
+                entry
+            })
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        let mut entries = self.cache.0.lock();
+        // A new request may have replaced this entry.
+        if (entries.get(&self.selection)).is_some_and(|it| it.strong_count() == 0) {
+            entries.remove(&self.selection);
+        }
+    }
+}
+
+impl Entry {
+    /// The rendering of `image`, which reuses `latest` if its keys are unchanged.
+    pub(super) fn render(
+        &self,
+        latest: &mut Option<Latest>,
+        image: &Image,
+        epoch: u64,
+    ) -> Result<Arc<Rendering>, Status> {
+        let readable = image.check_readable(&self.range);
+        readable.map_err(|error| command_error(&error))?;
+        let revision = image.revision();
+        if let Some(latest) = latest
+            && latest.epoch == epoch
+            && self.is_unchanged(latest, image)
+        {
+            latest.revision = revision;
+            return latest.result.clone();
+        }
+        let found = offload::range(image, &RangeOp::new(self.range.clone()));
+        let kvs = found.map_err(|error| command_error(&error))?.kvs;
+        let bytes = kvs.iter().map(|it| it.key().len() + it.value().len()).sum();
+        let render = || self.selection.render(&kvs, bytes).map(Arc::new);
+        let result = match bytes >= JSON_OFFLOAD_BYTES {
+            true => block_in_place(render),
+            false => render(),
+        };
+        *latest = Some(Latest {
+            epoch,
+            revision,
+            keys: kvs.len(),
+            result: result.clone(),
+        });
+        result
+    }
+
+    /// False also if the history cannot show it, or if reading the keys again is less work.
+    fn is_unchanged(&self, latest: &Latest, image: &Image) -> bool {
+        let since = latest.revision;
+        if image.revision() <= since {
+            return image.revision() == since;
+        }
+        let budget = SCAN_BUDGET.max(latest.keys);
+        let scan = || {
+            image.changes_since(since).is_ok_and(|changes| {
+                let newer = changes.filter(|it| it.revision > since);
+                let mut events = newer.flat_map(|it| &it.events).enumerate();
+                events.all(|(count, event)| count < budget && !self.range.contains(event.kv.key()))
+            })
+        };
+        image.last_skip() <= since
+            && match budget > SCAN_BUDGET && image.is_expensive_since(since) {
+                true => block_in_place(scan),
+                false => scan(),
+            }
+    }
+}
+
+impl Selection {
+    fn render(&self, kvs: &[SharedKeyValue], bytes: usize) -> Result<Rendering, Status> {
+        if is_prefix(&self.key) {
+            let body = self.document(kvs, bytes)?;
+            return Ok(Rendering {
+                tag: tag::of_document(&body),
+                content_type: Some(JSON),
+                _memory: HeldMemory::charge(body.len()),
+                body,
+            });
+        }
+        let kv = kvs.first();
+        Ok(Rendering {
+            tag: tag::of_key(kv),
+            content_type: kv.map(|kv| self.content_type(kv)).transpose()?,
+            body: kv.map(|kv| kv.shared_value()).unwrap_or_default(),
+            // The value is the store's own copy.
+            _memory: HeldMemory::charge(0),
+        })
+    }
+
+    fn document(&self, kvs: &[SharedKeyValue], bytes: usize) -> Result<Bytes, Status> {
+        if bytes > KEY_DOCUMENT_BYTES_MAX {
+            return Err(refuse(Refusal::Document(format!(
+                "the prefix holds over {} MiB; read a longer prefix, or use `skein kv export`",
+                KEY_DOCUMENT_BYTES_MAX >> 20
+            ))));
+        }
+        let (prefix, encoding) = (&self.key, self.encoding);
+        let included = kvs
+            .iter()
+            .filter(|it| encoding.includes(it.key(), it.value(), it.lease));
+        let keys = included.map(|it| (&it.key()[prefix.len()..], it.value()));
+        let document = key_document::render(keys, encoding).map_err(|error| {
+            let key = printable(&[prefix, error.key().as_bytes()].concat());
+            refuse(Refusal::Document(format!("`{key}`: {error}")))
+        })?;
+        Ok(Bytes::from(document + "\n"))
+    }
+
+    fn content_type(&self, kv: &SharedKeyValue) -> Result<&'static str, Status> {
+        match self.encoding {
+            Encoding::Json => key_document::check_json(kv.value())
+                .map(|()| JSON)
+                .map_err(|problem| refuse(Refusal::Document(problem))),
+            Encoding::Text if str::from_utf8(kv.value()).is_ok() => Ok("text/plain; charset=utf-8"),
+            Encoding::Text => Ok("application/octet-stream"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use store_mvcc::{Command, Machine, Proposal, PutOp};
+
+    use super::*;
+
+    fn selection() -> Selection {
+        Selection {
+            key: "a/".into(),
+            encoding: Encoding::Text,
+        }
+    }
+
+    #[test]
+    fn renders_again_only_if_the_keys_may_have_changed() {
+        let entry = Cache::default().entry(selection());
+        let (mut machine, mut latest) = (Machine::default(), None);
+        let mut after = |commands: Vec<Command>, epoch| {
+            for command in commands {
+                machine.apply(&Proposal::new(command));
+            }
+            entry.render(&mut latest, &machine.image(), epoch).unwrap()
+        };
+        let put = |key: &'static str, value: &'static str| Command::Put(PutOp::new(key, value));
+        let first = after(vec![put("a/x", "1")], 0);
+        assert!(Arc::ptr_eq(&first, &after(vec![], 0)));
+        assert!(Arc::ptr_eq(&first, &after(vec![put("b/x", "1")], 0)));
+        let second = after(vec![put("a/x", "2"), put("b/x", "2")], 0);
+        assert_ne!(second.tag, first.tag);
+        assert!(!Arc::ptr_eq(&second, &after(vec![], 1)));
+
+        let compact = Command::Compact { revision: 7 };
+        let third = after(vec![put("a/x", "1"), put("b/x", "3"), compact], 1);
+        assert_eq!(third.tag, first.tag);
+    }
+
+    #[test]
+    fn an_entry_is_shared_until_its_last_request_ends() {
+        let cache = Cache::default();
+        let (first, second) = (cache.entry(selection()), cache.entry(selection()));
+        assert!(Arc::ptr_eq(&first, &second));
+        drop(first);
+        assert_eq!(cache.0.lock().len(), 1);
+        drop(second);
+        assert!(cache.0.lock().is_empty());
+    }
+}

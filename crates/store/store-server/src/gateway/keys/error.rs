@@ -1,0 +1,111 @@
+//! The errors of requests for keys: JSON with a remedy, and the status that HTTP has for the cause.
+
+use std::sync::Arc;
+
+use http::{HeaderValue, Response, StatusCode, header};
+use serde_json::json;
+use store_api::verdict::PROPOSED_KEY;
+use store_api::{errors, write_id};
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use crate::gateway::error::{http_status, json_response};
+
+/// Marks the one error after which a write with an id is certain never to be applied.
+const CANCELLED: &str = "skein-write-cancelled";
+
+/// The errors for which gRPC has no code. Each is the source of a [`Status`].
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("the key does not exist; create it, or end the path with `/` to read a prefix")]
+    Missing,
+    #[error("the method is not allowed; use GET, HEAD, PUT or DELETE")]
+    Method,
+    #[error("a path that ends in `/` is a prefix, which can only be read; name one key")]
+    WriteToPrefix,
+    #[error("the key does not meet the condition; read it again, and repeat with its new ETag")]
+    Condition,
+    #[error("{0}")]
+    Document(String),
+}
+
+pub(super) fn refuse(refusal: Refusal) -> Status {
+    let mut status = Status::failed_precondition(format!("skein: {refusal}"));
+    status.set_source(Arc::new(refusal));
+    status
+}
+
+/// The response to a failed request for keys. It carries `status` as an extension, for outer
+/// handlers.
+pub fn key_error(status: &Status) -> Response<Body> {
+    let refusal = std::error::Error::source(status).and_then(|it| it.downcast_ref());
+    let http = refusal.map_or_else(|| status_of(status), status_of_refusal);
+    // By convention, Skein's own messages end with their remedy.
+    let own = status.message().rsplit_once("; ");
+    let (error, remedy) = own
+        .filter(|_| http != StatusCode::UNAUTHORIZED)
+        .unwrap_or((status.message(), remedy_for(http)));
+    let body = json!({ "error": error, "remedy": remedy });
+    let mut response = json_response(http, format!("{body}\n"));
+    let headers = response.headers_mut();
+    let text = HeaderValue::from_static;
+    if let Some(proposed) = status.metadata().as_ref().get(PROPOSED_KEY) {
+        headers.insert(PROPOSED_KEY, proposed.clone());
+    }
+    match refusal {
+        Some(Refusal::Method) => headers.insert(header::ALLOW, text("GET, HEAD, PUT, DELETE")),
+        Some(Refusal::WriteToPrefix) => headers.insert(header::ALLOW, text("GET, HEAD")),
+        _ if is(status, write_id::cancelled) => headers.insert(CANCELLED, text("true")),
+        _ if http == StatusCode::UNAUTHORIZED => {
+            headers.insert(header::WWW_AUTHENTICATE, text("Basic realm=\"skein\""))
+        }
+        _ => None,
+    };
+    response.extensions_mut().insert(status.clone());
+    response
+}
+
+fn status_of_refusal(refusal: &Refusal) -> StatusCode {
+    match refusal {
+        Refusal::Missing => StatusCode::NOT_FOUND,
+        Refusal::Method | Refusal::WriteToPrefix => StatusCode::METHOD_NOT_ALLOWED,
+        Refusal::Condition => StatusCode::PRECONDITION_FAILED,
+        Refusal::Document(_) => StatusCode::UNPROCESSABLE_ENTITY,
+    }
+}
+
+fn status_of(status: &Status) -> StatusCode {
+    let is_over_max_size =
+        status.code() == Code::ResourceExhausted && status.message().contains("KeyPolicy/");
+    match status {
+        it if is(it, errors::user_empty) || is(it, errors::auth_failed) => StatusCode::UNAUTHORIZED,
+        it if is(it, errors::request_too_large) => StatusCode::PAYLOAD_TOO_LARGE,
+        it if is(it, errors::no_space) || is_over_max_size => StatusCode::INSUFFICIENT_STORAGE,
+        it if is(it, write_id::expired) => StatusCode::GONE,
+        it => http_status(it.code()),
+    }
+}
+
+/// Only the code and the message of an error come back from the leader.
+fn is(status: &Status, error: fn() -> Status) -> bool {
+    status.message().starts_with(error().message())
+}
+
+fn remedy_for(status: StatusCode) -> &'static str {
+    match status.as_u16() {
+        401 => "send a user and its current password with Basic authentication, as `curl -u` does",
+        403 => "ask an administrator for access to these keys: see `skein role grant-permission`",
+        409 => "send the write again with a new id",
+        410 => "read the key to find out whether the write was applied",
+        413 => "store a smaller value, or split it into several keys",
+        422 => "correct the stored values, or read the keys one by one",
+        429 => "wait, and try again",
+        500 => "run `skein doctor`, and read the server's log",
+        503 | 504 => {
+            "try again, or try another server. A write may have been applied unless the response \
+             has `skein-proposed: no`. A read with stale=true needs no quorum"
+        }
+        507 => "delete keys, or raise the limit",
+        _ => "correct the request, and send it again",
+    }
+}

@@ -1,0 +1,205 @@
+//! GET and HEAD, which can wait for a change.
+//!
+//! A waiting request is only woken by the watch hub, and then compares tags on the newest image.
+//! So it needs no history, and a client that repeats it misses no final state.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::request::Parts;
+use http::uri::Authority;
+use http::{HeaderValue, Response, StatusCode, header};
+use rpc::HeldMemory;
+use store_api::errors;
+use store_api::etcdserverpb::RangeRequest;
+use store_raft::Member;
+use tokio::time::{Instant, sleep_until};
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use super::cache::{Cache, Entry, Rendering, Selection, SharedBody};
+use super::error::{Refusal, key_error, refuse};
+use super::request::{KeyQuery, range_of};
+use super::tag::Tags;
+use crate::auth::authorizer::{Authorizer, Login};
+use crate::corruption;
+use crate::gateway::error::full_response;
+use crate::limits::{KEY_WAITER_BYTES, Limits};
+use crate::read::Reader;
+use crate::request::deadline::LeaderDeadline;
+use crate::request::response::auth_error;
+use crate::watch::batch::WatchFilter;
+use crate::watch::hub::WatchHub;
+
+const STALE: &str = "skein-stale";
+/// Corruption blocks a read as it blocks this method.
+const RANGE_PATH: &str = "/etcdserverpb.KV/Range";
+
+/// Serves reads.
+pub(crate) struct KeyReader {
+    pub(super) authorizer: Authorizer,
+    pub(super) reader: Reader,
+    pub(super) limits: Limits,
+    hub: Arc<WatchHub>,
+    cache: Cache,
+}
+
+/// An authenticated read.
+pub(super) struct Read {
+    login: Login,
+    entry: Arc<Entry>,
+    query: KeyQuery,
+    known: Option<Tags>,
+    leader_deadline: LeaderDeadline,
+    _memory: HeldMemory,
+}
+
+impl KeyReader {
+    pub(crate) fn new(
+        authorizer: Authorizer,
+        reader: Reader,
+        hub: Arc<WatchHub>,
+        limits: Limits,
+    ) -> Self {
+        Self {
+            authorizer,
+            reader,
+            limits,
+            hub,
+            cache: Cache::default(),
+        }
+    }
+
+    /// Whether a member advertises its client port under this name.
+    pub(super) fn is_member(&self, host: &str) -> bool {
+        let status = self.authorizer.store().status();
+        let is_named = |member: &Member| {
+            let address = member.client_addr.rsplit("://").next().unwrap_or_default();
+            Authority::try_from(address).is_ok_and(|it| it.host().eq_ignore_ascii_case(host))
+        };
+        status.voters.iter().chain(&*status.learners).any(is_named)
+    }
+
+    pub(super) fn prepare(
+        &self,
+        head: &Parts,
+        login: Login,
+        key: Bytes,
+        query: KeyQuery,
+        known: Option<Tags>,
+    ) -> Read {
+        let tags = head.headers.get_all(header::IF_NONE_MATCH).into_iter();
+        let bytes = KEY_WAITER_BYTES + key.len() + tags.map(HeaderValue::len).sum::<usize>();
+        let encoding = query.encoding;
+        Read {
+            login,
+            entry: self.cache.entry(Selection { key, encoding }),
+            query,
+            known,
+            leader_deadline: LeaderDeadline::of_headers(&head.headers, &self.limits),
+            _memory: HeldMemory::charge(bytes),
+        }
+    }
+
+    pub(super) async fn serve(&self, read: &Read) -> Result<Response<Body>, Status> {
+        let end = Instant::now() + read.query.wait;
+        let mut is_stale = Box::pin(self.catch_up(read, read.leader_deadline)).await?;
+        let mut is_final = read.query.wait.is_zero();
+        let (mut auth_versions, mut leaderless) = (self.hub.auth_versions(), self.hub.leaderless());
+        let filter = WatchFilter {
+            range: read.entry.range.clone(),
+            puts: true,
+            deletes: true,
+            prev_kv: false,
+        };
+        loop {
+            let (revision, rendering) = self.current(read).await?;
+            let is_known = (read.known.as_ref()).is_some_and(|it| it.matches(&rendering.tag));
+            if is_final || !is_known {
+                return Ok(Box::pin(respond(rendering, is_known, is_stale)).await);
+            }
+            drop(rendering);
+            let _counted = self.hub.count_watcher();
+            is_final = tokio::select! {
+                biased;
+                () = sleep_until(end) => true,
+                woken = self.hub.wait_after(&filter, revision) => woken.map(|()| false)?,
+                Ok(()) = auth_versions.changed() => false,
+                // The client may find the change on another server.
+                true = async { leaderless.wait_for(|it| *it).await.is_ok() }, if !is_stale => true,
+            };
+            // This server's silence does not show that nothing has changed.
+            if is_final || is_stale {
+                let deadline = LeaderDeadline::internal(&self.limits);
+                is_stale = Box::pin(self.catch_up(read, deadline)).await?;
+            }
+        }
+    }
+
+    /// Waits until this server has every acknowledged write. Returns true if it cannot, and the
+    /// request allows that.
+    async fn catch_up(&self, read: &Read, deadline: LeaderDeadline) -> Result<bool, Status> {
+        let is_leaderless = *self.hub.leaderless().borrow();
+        let result = match is_leaderless {
+            true => Err(errors::no_leader()),
+            false => self.reader.read(deadline, |_| ()).await,
+        };
+        match result {
+            Err(status) if read.query.allows_stale && status.code() == Code::Unavailable => {
+                Ok(true)
+            }
+            result => result.map(|()| false),
+        }
+    }
+
+    /// The newest revision and its rendering, if the caller may read that.
+    async fn current(&self, read: &Read) -> Result<(i64, Arc<Rendering>), Status> {
+        let (store, entry) = (self.authorizer.store(), &read.entry);
+        let mut latest = entry.latest.lock().await;
+        // In this order, an image from before a repair is never paired with a later epoch.
+        let epoch = *self.hub.epochs().borrow();
+        let image = store.image();
+        corruption::check_path(store, RANGE_PATH)?;
+        if self.hub.is_suspended() {
+            return Err(errors::stopped());
+        }
+        let authorized = image.auth().check_read(&read.login.caller, &entry.range);
+        authorized.map_err(auth_error)?;
+        Ok((image.revision(), entry.render(&mut latest, &image, epoch)?))
+    }
+}
+
+async fn respond(rendering: Arc<Rendering>, is_known: bool, is_stale: bool) -> Response<Body> {
+    let tag = rendering.tag.clone();
+    let mut response = match rendering.content_type {
+        _ if is_known => {
+            let mut response = Response::new(Body::empty());
+            *response.status_mut() = StatusCode::NOT_MODIFIED;
+            response
+        }
+        None => key_error(&refuse(Refusal::Missing)),
+        Some(content_type) => {
+            let body = SharedBody(rendering);
+            let body = match rpc::reserve(body.as_ref().len()).await {
+                Some(reservation) => reservation.attach(body),
+                None => rpc::tracked(Bytes::from_owner(body)),
+            };
+            full_response(StatusCode::OK, content_type, body)
+        }
+    };
+    let headers = response.headers_mut();
+    headers.insert(header::ETAG, tag);
+    if is_stale {
+        headers.insert(STALE, HeaderValue::from_static("true"));
+    }
+    response
+}
+
+pub(super) fn range_request(key: Bytes) -> RangeRequest {
+    let (key, range_end) = range_of(key).to_etcd();
+    RangeRequest {
+        key,
+        range_end,
+        ..RangeRequest::default()
+    }
+}
