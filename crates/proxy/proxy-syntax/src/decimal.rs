@@ -50,6 +50,26 @@ impl Decimal {
         self.digits == 0
     }
 
+    /// Whether dividing by `divisor` gives a whole number.
+    pub fn is_multiple_of(self, divisor: Self) -> bool {
+        let shift = self.exponent.abs_diff(divisor.exponent);
+        if self.exponent < divisor.exponent {
+            let power = 10u128.checked_pow(shift);
+            let digits = power.and_then(|it| it.checked_mul(divisor.digits));
+            return digits.map_or(self.is_zero(), |it| self.digits.is_multiple_of(it));
+        }
+        // Each further power of ten cancels a 2 and a 5 of the divisor.
+        let mut digits = divisor.digits;
+        for _ in 0..shift.min(u128::BITS) {
+            for prime in [2, 5] {
+                if digits.is_multiple_of(prime) {
+                    digits /= prime;
+                }
+            }
+        }
+        self.digits.is_multiple_of(digits)
+    }
+
     /// Multiplies the number by a unit.
     pub fn times(self, factor: u64) -> Product {
         let value = self.digits.saturating_mul(factor.into());

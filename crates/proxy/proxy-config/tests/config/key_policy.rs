@@ -118,6 +118,21 @@ fn a_problem_is_short_and_has_its_position() {
 }
 
 #[test]
+fn only_yaml_may_start_with_a_byte_order_mark() {
+    for (fields, value) in [
+        ("format: json", "1"),
+        ("schema: {}", "1"),
+        ("format: toml", "a = 1"),
+    ] {
+        assert_eq!(check(fields, value), Ok(()));
+        let problem = check(fields, format!("\u{feff}{value}")).unwrap_err();
+        assert!(problem.contains("byte order mark"), "{problem}");
+    }
+    assert_eq!(check("format: yaml", "\u{feff}a: 1"), Ok(()));
+    assert_eq!(check("format: json", "\"\u{feff}\""), Ok(()));
+}
+
+#[test]
 fn no_depth_overflows_the_stack_of_the_caller() {
     for depth in [1, 16, 32, 70, 120, 1000] {
         let nested = "[".repeat(depth) + &"]".repeat(depth);

@@ -31,6 +31,7 @@ mod reference;
 mod retrying;
 mod rewriting;
 mod rollout_policy;
+mod schemas;
 mod secret_values;
 mod services;
 mod settings;

@@ -10,25 +10,44 @@ const STEPS_MAX: usize = 2_000_000;
 /// Copying or scanning this much text counts as one step.
 pub(super) const BYTES_PER_STEP: usize = 32;
 
-/// The remaining steps. A step handles one value.
-pub(super) struct Budget(usize);
+/// A number of steps. A step handles one value.
+pub(super) struct Budget {
+    remaining: usize,
+    limit: usize,
+}
 
 impl Budget {
     /// The budget of a value, or of a stored resource, of this size.
     pub(super) fn for_size(bytes: usize) -> Self {
-        Self((STEPS_MIN + bytes * STEPS_PER_BYTE).min(STEPS_MAX))
+        let limit = (STEPS_MIN + bytes * STEPS_PER_BYTE).min(STEPS_MAX);
+        Self {
+            remaining: limit,
+            limit,
+        }
+    }
+
+    /// Runs optional work, which may spend half of what remains.
+    pub(super) fn with_half<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let reserved = self.remaining.div_ceil(2);
+        self.remaining -= reserved;
+        let result = work(self);
+        self.remaining += reserved;
+        result
     }
 
     pub(super) fn spend(&mut self, steps: usize) -> Result<(), String> {
-        self.0 = self.0.saturating_sub(steps);
+        self.remaining = self.remaining.saturating_sub(steps);
         match self.is_spent() {
-            true => Err("checking it exceeds the work limit".to_owned()),
+            true => Err(format!(
+                "checking it exceeds the work limit of {} steps",
+                self.limit
+            )),
             false => Ok(()),
         }
     }
 
     pub(super) fn is_spent(&self) -> bool {
-        self.0 == 0
+        self.remaining == 0
     }
 }
 

@@ -11,6 +11,9 @@ use super::stack;
 
 /// Parsers and validators quote their input, which may be a whole file.
 pub(super) const PROBLEM_BYTES_MAX: usize = 300;
+pub(super) const WORK_REMEDY: &str = "make it smaller, or simplify the schema";
+const BYTE_ORDER_MARK: &str = "the value starts with a byte order mark (U+FEFF), which many parsers \
+     reject; save it as UTF-8 without the mark";
 
 /// A format, and optionally a compiled schema.
 pub struct ValueChecker {
@@ -35,23 +38,31 @@ impl ValueChecker {
     /// # Errors
     /// The first problem and its position, as one short line.
     pub fn check(&self, value: &[u8]) -> Result<(), String> {
-        self.examine(value).map_err(|problem| abridge(&problem))
+        if value.starts_with("\u{feff}".as_bytes()) && !self.format.allows_byte_order_mark() {
+            return Err(BYTE_ORDER_MARK.to_owned());
+        }
+        let mut budget = Budget::for_size(value.len());
+        let documents = self.parse(value, &mut budget).map_err(|problem| {
+            let remedy = budget.is_spent().then_some("; use fewer aliases");
+            abridge(&problem) + remedy.unwrap_or_default()
+        })?;
+        let Some(schema) = &self.schema else {
+            return Ok(());
+        };
+        match schema.first_violation(&documents, &mut budget) {
+            Ok(None) => Ok(()),
+            Ok(Some(it)) => Err(abridge(&format!("the value violates the schema {it}"))),
+            Err(problem) => Err(format!("{problem}; {WORK_REMEDY}")),
+        }
     }
 
-    fn examine(&self, value: &[u8]) -> Result<(), String> {
+    fn parse(&self, value: &[u8], budget: &mut Budget) -> Result<Vec<Json>, String> {
         let text = str::from_utf8(value).map_err(|error| {
             let before = String::from_utf8_lossy(&value[..error.valid_up_to()]);
             format!("invalid UTF-8 at {}", position_after(&before))
         })?;
-        let (format, mut budget) = (self.format, Budget::for_size(value.len()));
-        let documents =
-            stack::for_depth(format.recursion(text), || format.parse(text, &mut budget))??;
-        if let Some(schema) = &self.schema
-            && let Some(violation) = schema.first_violation(&documents, &mut budget)?
-        {
-            return Err(format!("the value violates the schema {violation}"));
-        }
-        Ok(())
+        let format = self.format;
+        stack::for_depth(format.recursion(text), || format.parse(text, budget))?
     }
 }
 

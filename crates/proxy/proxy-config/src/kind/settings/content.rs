@@ -9,13 +9,15 @@ use proxy_syntax::{Diagnostic, nearest};
 
 use super::SettingsSpec;
 use super::budget::Budget;
-use super::checker::PROBLEM_BYTES_MAX;
+use super::checker::{PROBLEM_BYTES_MAX, WORK_REMEDY};
 use super::format::Format;
 use super::schema::Schema;
 use super::stack;
 use crate::kind::Spec;
 use crate::kind::resource::Resource;
 use crate::validation::{Report, Validator};
+
+const SCHEMA_REMEDY: &str = "fix it, or simplify it";
 
 impl Resource {
     /// An error for each file of a Settings that does not parse or violates its schema, and for
@@ -24,7 +26,7 @@ impl Resource {
         if let Spec::KeyPolicy(spec) = &self.spec
             && let Err(problem) = spec.checker()
         {
-            return vec![self.diagnostic("schema", &format!("{problem}; fix it"))];
+            return vec![self.diagnostic("schema", &format!("{problem}; {SCHEMA_REMEDY}"))];
         }
         let Spec::Settings(spec) = &self.spec else {
             return Vec::new();
@@ -65,7 +67,11 @@ fn check_files(spec: &SettingsSpec, budget: &mut Budget, at: Validator<'_>) {
         );
         match Schema::compile(&written.0, budget) {
             Ok(schema) => drop(schemas.insert(name.as_str(), schema)),
-            Err(problem) => reject(at, &format!("cannot use this schema: {problem}"), "fix it"),
+            Err(problem) => reject(
+                at,
+                &format!("cannot use this schema: {problem}"),
+                SCHEMA_REMEDY,
+            ),
         }
     }
     for (format, text, file) in files {
@@ -97,7 +103,7 @@ fn check_file(
         let violations = match schema.violations(document, budget) {
             Ok(violations) if violations.is_empty() => continue,
             Ok(violations) => violations,
-            Err(problem) => return reject(at, &problem, "simplify the schema"),
+            Err(problem) => return reject(at, &problem, WORK_REMEDY),
         };
         let subject = match documents.len() {
             1 => "the file".to_owned(),

@@ -33,6 +33,11 @@ impl Format {
         }
     }
 
+    /// Whether readers must accept a byte order mark. See RFC 8259, section 8.1.
+    pub(super) fn allows_byte_order_mark(self) -> bool {
+        self == Self::Yaml
+    }
+
     /// An upper bound on the nesting that needs a large stack to parse. JSON and YAML stop at
     /// `DEPTH_MAX`, which fits on any thread.
     pub(super) fn recursion(self, text: &str) -> usize {

@@ -1,14 +1,21 @@
 //! Checks values against a JSON Schema, without access to files or the network.
 
 mod cost;
+mod draft;
+mod guard;
+mod multiple_of;
+mod rewrite;
 
-use boon::{CompileError, Compiler, Draft, SchemaIndex, Schemas, SchemeUrlLoader, ValidationError};
-use serde_json::Value as Json;
+use boon::{
+    CompileError, Compiler, ErrorKind, SchemaIndex, Schemas, SchemeUrlLoader, ValidationError,
+};
+use serde_json::{Number, Value as Json};
 
 use super::budget::Budget;
 use super::format::Format;
 use super::stack;
 use cost::Outline;
+use draft::Draft;
 
 /// The base of a schema without `$id`.
 const URL: &str = "skein:/schema";
@@ -19,6 +26,7 @@ pub(super) struct Schema {
     compiled: Schemas,
     root: SchemaIndex,
     outline: Outline,
+    divisors: Vec<Number>,
 }
 
 impl Schema {
@@ -34,18 +42,30 @@ impl Schema {
         else {
             return Err("it must be one map of keywords, not a path or a URL".to_owned());
         };
-        let outline = Outline::new(&source, budget)?;
-        let (mut compiler, mut compiled) = (Compiler::new(), Schemas::new());
-        // The default loader reads files. This one knows no scheme.
-        compiler.use_loader(Box::new(SchemeUrlLoader::new()));
-        compiler.set_default_draft(Draft::V2020_12);
-        compiler.add_resource(URL, source).map_err(describe)?;
-        let root = compiler.compile(URL, &mut compiled).map_err(describe)?;
+        let mut outline = Outline::new(&source, budget)?;
+        let (schema, divisors) = match Draft::of(&source) {
+            Some(draft) => rewrite::rewrite(&source, draft, &mut outline, budget),
+            None => (source.clone(), Vec::new()),
+        };
+        let mut compiled = Schemas::new();
+        let root = compile(schema, !divisors.is_empty(), &mut compiled).map_err(|problem| {
+            // Only the original has the places that its author knows.
+            let original = compile(source, false, &mut Schemas::new());
+            original.err().unwrap_or(problem)
+        })?;
         Ok(Self {
             compiled,
             root,
             outline,
+            divisors,
         })
+    }
+
+    /// The first violations in a value that has been charged for.
+    fn validate(&self, value: &Json) -> Vec<String> {
+        multiple_of::set_divisors(&self.divisors);
+        let error = self.compiled.validate(value, self.root).err();
+        error.as_ref().map(root_causes).unwrap_or_default()
     }
 
     /// The first violations in `value`, each as `at PLACE: PROBLEM`. Fails if finding them would
@@ -56,8 +76,7 @@ impl Schema {
         budget: &mut Budget,
     ) -> Result<Vec<String>, String> {
         self.outline.charge(value, budget)?;
-        let error = self.compiled.validate(value, self.root).err();
-        Ok(error.as_ref().map(root_causes).unwrap_or_default())
+        Ok(self.validate(value))
     }
 
     /// The first violation in any of `documents`. The caller needs no large stack.
@@ -72,8 +91,7 @@ impl Schema {
         }
         stack::for_depth(depth, || {
             documents.iter().enumerate().find_map(|(index, document)| {
-                let error = self.compiled.validate(document, self.root).err()?;
-                let cause = root_causes(&error).into_iter().next().unwrap_or_default();
+                let cause = self.validate(document).into_iter().next()?;
                 Some(match documents.len() {
                     1 => cause,
                     _ => format!("in document {}, {cause}", index + 1),
@@ -83,14 +101,42 @@ impl Schema {
     }
 }
 
+fn compile(schema: Json, has_divisors: bool, into: &mut Schemas) -> Result<SchemaIndex, String> {
+    let mut compiler = Compiler::new();
+    // The default loader reads files. This one knows no scheme.
+    compiler.use_loader(Box::new(SchemeUrlLoader::new()));
+    compiler.set_default_draft(boon::Draft::V2020_12);
+    if has_divisors {
+        compiler.enable_format_assertions();
+        for format in multiple_of::FORMATS {
+            compiler.register_format(format);
+        }
+    }
+    compiler.add_resource(URL, schema).map_err(describe)?;
+    compiler.compile(URL, into).map_err(describe)
+}
+
+/// The first innermost errors; at least one.
 fn root_causes(error: &ValidationError<'_, '_>) -> Vec<String> {
     let (mut found, mut pending) = (Vec::new(), vec![error]);
     while let Some(error) = pending.pop().filter(|_| found.len() < VIOLATIONS_MAX) {
-        pending.extend(error.causes.iter().rev());
-        if error.causes.is_empty() {
+        let causes = error.causes.iter().rev();
+        let count = pending.len();
+        pending.extend(causes.filter(|it| error.causes.len() == 1 || !guard::is_artifact(it)));
+        if pending.len() == count {
+            let problem = match &error.kind {
+                ErrorKind::Format { want, err, .. } if want.starts_with(multiple_of::PREFIX) => {
+                    err.to_string()
+                }
+                kind @ ErrorKind::MultipleOf { .. } => format!(
+                    "{kind} in floating point (only {} different divisors are exact, so use fewer)",
+                    multiple_of::FORMATS.len()
+                ),
+                kind => kind.to_string(),
+            };
             found.push(match error.instance_location.tokens.is_empty() {
-                true => format!("at the top level: {}", error.kind),
-                false => format!("at `{}`: {}", error.instance_location, error.kind),
+                true => format!("at the top level: {problem}"),
+                false => format!("at `{}`: {problem}", error.instance_location),
             });
         }
     }

@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 
+use proxy_syntax::expansion::{ExpansionLimit, VALUE_BYTES};
 use serde_json::{Map, Value as Json};
 use serde_saphyr::granit_parser::{Event, Marker, Options, Parser, ScalarStyle, Tag};
 
@@ -19,6 +20,7 @@ pub(super) fn parse(text: &str, budget: &mut Budget) -> Result<Vec<Json>, String
         documents: Vec::new(),
         open: Vec::new(),
         anchors: HashMap::new(),
+        copies: ExpansionLimit::for_input(text.len()),
         budget,
     };
     for next in Parser::new_from_str_with_options(text, Options::default()) {
@@ -38,7 +40,16 @@ struct Composer<'a> {
     /// The unfinished lists and maps, each with its anchor.
     open: Vec<(Open, usize)>,
     anchors: HashMap<usize, Json>,
+    copies: ExpansionLimit,
     budget: &'a mut Budget,
+}
+
+/// Copies a value for an anchor or alias, counting it against the limits.
+fn copy(value: &Json, copies: &mut ExpansionLimit, budget: &mut Budget) -> Result<Json, String> {
+    let steps = weight(value);
+    budget.spend(steps)?;
+    copies.charge(steps * VALUE_BYTES)?;
+    Ok(value.clone())
 }
 
 enum Open {
@@ -83,9 +94,9 @@ impl Composer<'_> {
                     .anchors
                     .get(&anchor)
                     .ok_or("an alias refers to a value that contains it")?;
-                self.budget.spend(weight(value))?;
                 check_depth(self.open.len() + depth(value))?;
-                self.close(value.clone(), 0)?;
+                let value = copy(value, &mut self.copies, self.budget)?;
+                self.close(value, 0)?;
             }
             _ => {}
         }
@@ -95,8 +106,8 @@ impl Composer<'_> {
     /// Adds a complete value to its parent.
     fn close(&mut self, value: Json, anchor: usize) -> Result<(), String> {
         if anchor != 0 {
-            self.budget.spend(weight(&value))?;
-            self.anchors.insert(anchor, value.clone());
+            let kept = copy(&value, &mut self.copies, self.budget)?;
+            self.anchors.insert(anchor, kept);
         }
         match self.open.last_mut() {
             None if value.is_null() => {}
