@@ -9,11 +9,13 @@ use serde_json::Value;
 
 /// Whether a terminal would act on the character instead of showing it: control characters, Unicode's
 /// line and paragraph separators, and its bidirectional controls (UAX #9), which reorder a line.
+/// A byte order mark counts too, because it is invisible and breaks parsers.
 pub fn is_unprintable(character: char) -> bool {
     character.is_control()
         || matches!(
             character,
             '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
+                | '\u{feff}'
         )
 }
 
@@ -137,6 +139,7 @@ mod tests {
         assert_eq!(line(b"\x1b[31m\xff\xfe!"), "\\x1b[31m\\xff\\xfe!");
         assert_eq!(line("\u{85}".as_bytes()), "\\xc2\\x85");
         assert_eq!(line("\u{202e}".as_bytes()), "\\xe2\\x80\\xae");
+        assert_eq!(multiline("\u{feff}{}\n"), "\\xef\\xbb\\xbf{}\n");
         assert_ne!(line(b"\\n"), line(b"\n"));
     }
 
