@@ -1,8 +1,10 @@
 //! The parsed input files, with a record of which values were read and what was found in them.
 
 use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
 use std::sync::Arc;
 
+use proxy_syntax::expansion::{ERROR_BYTES_MAX, ExpansionLimit};
 use proxy_syntax::tree::{Node, Position, Value};
 use proxy_syntax::{Diagnostic, Location, parse_trees, with_root_cause};
 
@@ -17,7 +19,14 @@ pub(crate) struct Source {
     pub(crate) slots: Vec<Slot>,
     pub(crate) documents: Vec<usize>,
     findings: RefCell<Vec<Finding>>,
+    /// The findings so far. A field that several resources share is read once for each.
+    reported: RefCell<HashSet<(usize, Impact, String)>>,
     errors: RefCell<Vec<Diagnostic>>,
+    error_bytes: Cell<usize>,
+    /// For the values of all inputs, including the files that are embedded in them.
+    value_limit: ExpansionLimit,
+    /// For the findings, each of which repeats the path of its field.
+    finding_limit: Cell<ExpansionLimit>,
 }
 
 /// One value of an input.
@@ -60,7 +69,12 @@ pub(crate) enum Progress {
 impl Source {
     /// Parses inputs, given as pairs of name and text.
     pub(crate) fn parse(inputs: &[(&str, &str)]) -> Result<Self, Vec<Diagnostic>> {
-        let mut source = Self::default();
+        let limit = ExpansionLimit::for_input(inputs.iter().map(|(_, text)| text.len()).sum());
+        let mut source = Self {
+            value_limit: limit,
+            finding_limit: Cell::new(limit),
+            ..Self::default()
+        };
         let mut errors = Vec::new();
         for (name, text) in inputs {
             errors.extend(source.add(name, text, 0).err().into_iter().flatten());
@@ -82,6 +96,9 @@ impl Source {
         let (file, text) = (Arc::from(name), "\n".repeat(lines_before) + text);
         for tree in with_root_cause(name, &text, |text| parse_trees(name, text))? {
             let location = location(&file, tree.position);
+            if let Err(text) = self.value_limit.charge(tree.size()) {
+                return Err(vec![Diagnostic::new(name, "", &text).at(Some(location))]);
+            }
             let id = self.insert(tree, location, None, Step::Document);
             self.documents.push(id);
         }
@@ -144,9 +161,25 @@ impl Source {
     }
 
     pub(crate) fn report(&self, id: usize, impact: Impact, consequence: &str) {
+        let key = (id, impact, consequence.to_owned());
+        if self.error_bytes.get() >= ERROR_BYTES_MAX || !self.reported.borrow_mut().insert(key) {
+            return;
+        }
+        let (path, mut limit) = (self.path(id), self.finding_limit.get());
+        if limit.charge(path.len() + consequence.len()).is_err() {
+            let text = format!(
+                "the findings exceed their limit of {} MiB; import the files in parts",
+                limit.mebibytes()
+            );
+            self.errors
+                .borrow_mut()
+                .push(Diagnostic::new("", "", &text));
+            self.error_bytes.set(ERROR_BYTES_MAX);
+        }
+        self.finding_limit.set(limit);
         self.findings.borrow_mut().push(Finding {
             location: self.slots[id].location.clone(),
-            path: self.path(id),
+            path,
             impact,
             consequence: consequence.to_owned(),
         });
@@ -157,14 +190,17 @@ impl Source {
         let (message, remedy) = text.split_once("; ").unwrap_or((text, ""));
         let location = Some(self.slots[id].location.clone());
         let mut errors = self.errors.borrow_mut();
-        if errors.last().is_none_or(|last| last.location != location) {
-            errors.push(Diagnostic {
+        let is_new = errors.last().is_none_or(|last| last.location != location);
+        if is_new && self.error_bytes.get() < ERROR_BYTES_MAX {
+            let error = Diagnostic {
                 resource: String::new(),
                 path: self.path(id),
                 message: message.to_owned(),
                 remedy: remedy.to_owned(),
                 location,
-            });
+            };
+            self.error_bytes.set(self.error_bytes.get() + error.size());
+            errors.push(error);
         }
     }
 

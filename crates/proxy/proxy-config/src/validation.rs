@@ -16,6 +16,7 @@ use std::hash::Hash;
 use std::ops::RangeInclusive;
 
 use proxy_syntax::decode::FieldError;
+use proxy_syntax::expansion::ERROR_BYTES_MAX;
 use proxy_syntax::tree::Position;
 
 use crate::value::status::STATUSES;
@@ -31,6 +32,8 @@ pub(crate) struct Report {
     pub(crate) ignored: Vec<FieldError>,
     /// Fields that are valid, but probably mistakes.
     pub(crate) warnings: Vec<FieldError>,
+    /// The size of all three lists.
+    bytes: usize,
 }
 
 impl Report {
@@ -74,7 +77,7 @@ impl Validator<'_> {
     }
 
     pub(crate) fn reject(self, message: impl Display) {
-        self.report.borrow_mut().errors.push(self.error(message));
+        self.record(|report| &mut report.errors, message);
     }
 
     pub(crate) fn reject_if(self, is_invalid: bool, message: impl Display) {
@@ -86,13 +89,13 @@ impl Validator<'_> {
     /// Like `reject_if`, for new writes only. See [`Report::ignored`].
     pub(crate) fn reject_new_if(self, is_invalid: bool, message: impl Display) {
         if is_invalid {
-            self.report.borrow_mut().ignored.push(self.error(message));
+            self.record(|report| &mut report.ignored, message);
         }
     }
 
     pub(crate) fn warn_if(self, is_suspect: bool, message: impl Display) {
         if is_suspect {
-            self.report.borrow_mut().warnings.push(self.error(message));
+            self.record(|report| &mut report.warnings, message);
         }
     }
 
@@ -179,12 +182,19 @@ impl Validator<'_> {
         );
     }
 
-    fn error(self, message: impl Display) -> FieldError {
-        FieldError {
+    /// A full report still takes the first entry of each list, which decides the verdict.
+    fn record(self, list: fn(&mut Report) -> &mut Vec<FieldError>, message: impl Display) {
+        let report = &mut *self.report.borrow_mut();
+        if report.bytes >= ERROR_BYTES_MAX && !list(report).is_empty() {
+            return;
+        }
+        let error = FieldError {
             path: self.path(),
             text: message.to_string(),
             position: Position::default(),
-        }
+        };
+        report.bytes += error.size();
+        list(report).push(error);
     }
 
     fn path(self) -> String {

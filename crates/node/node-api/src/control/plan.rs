@@ -10,6 +10,7 @@ use node_trust::secrets::data_keys::DataKeys;
 use node_trust::secrets::seal::prepare_secret;
 use node_trust::secrets::values::{assume_unchanged, keep_unchanged};
 use proxy_config::{Kind, Resource, ResourceId, parse_value};
+use proxy_syntax::expansion::ExpansionLimit;
 use store_mvcc::{
     Caller, Compare, CompareResult, CompareTarget, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp,
 };
@@ -46,8 +47,9 @@ impl DesiredState {
         deletes: &[v1::ResourceRef],
     ) -> Result<Self, Status> {
         let mut desired = BTreeMap::new();
+        let mut limit = ExpansionLimit::for_input(documents.iter().map(|it| it.json.len()).sum());
         for document in documents {
-            let resource = resource(document)?;
+            let resource = resource(document, &mut limit)?;
             let id = resource.id();
             if desired
                 .insert(resource.key(), (id.clone(), Some(resource)))
@@ -175,7 +177,7 @@ impl Plan {
 }
 
 /// Parses a document with the same strictness as a direct write.
-fn resource(document: &v1::Document) -> Result<Resource, Status> {
+fn resource(document: &v1::Document, limit: &mut ExpansionLimit) -> Result<Resource, Status> {
     let text = std::str::from_utf8(&document.json).map_err(|_| {
         refused(&format!(
             "{}: the document is not valid UTF-8",
@@ -197,8 +199,10 @@ fn resource(document: &v1::Document) -> Result<Resource, Status> {
                 document.source
             ))
         })?;
+    let stored = only.canonical_json();
+    limit.charge(stored.len()).map_err(|text| refused(&text))?;
     // The stored form must parse under its own key.
-    parse_value(&only.key(), &only.canonical_json()).map_err(|errors| lines(&errors))
+    parse_value(&only.key(), &stored).map_err(|errors| lines(&errors))
 }
 
 fn id(reference: &v1::ResourceRef) -> Result<ResourceId, Status> {

@@ -9,6 +9,7 @@ use model::ENDPOINT_PREFIX;
 use node_trust::secrets::data_keys::DataKeys;
 use proxy_config::{canonical_registration, check_registration, parse_put, parse_value};
 use proxy_syntax::Diagnostic;
+use proxy_syntax::expansion::ExpansionLimit;
 use store_mvcc::{Command, Image, Op, PutOp, TxnOp};
 
 use super::is_config;
@@ -22,27 +23,36 @@ pub(super) fn rewrite(
     keys: &DataKeys,
     mut command: Command,
 ) -> Result<Option<Command>, Vec<Diagnostic>> {
+    let limit = &mut ExpansionLimit::default();
     let changed = match &mut command {
-        Command::Put(put) => rewrite_put(keys, put)?,
-        Command::Txn(txn) => rewrite_txn(keys, txn)?,
+        Command::Put(put) => rewrite_put(keys, put, limit)?,
+        Command::Txn(txn) => rewrite_txn(keys, txn, limit)?,
         _ => false,
     };
     Ok(changed.then_some(command))
 }
 
-fn rewrite_txn(keys: &DataKeys, txn: &mut TxnOp) -> Result<bool, Vec<Diagnostic>> {
+fn rewrite_txn(
+    keys: &DataKeys,
+    txn: &mut TxnOp,
+    limit: &mut ExpansionLimit,
+) -> Result<bool, Vec<Diagnostic>> {
     let mut changed = false;
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         changed |= match op {
-            Op::Put(put) => rewrite_put(keys, put)?,
-            Op::Txn(nested) => rewrite_txn(keys, nested)?,
+            Op::Put(put) => rewrite_put(keys, put, limit)?,
+            Op::Txn(nested) => rewrite_txn(keys, nested, limit)?,
             Op::Range(_) | Op::Delete(_) => false,
         };
     }
     Ok(changed)
 }
 
-fn rewrite_put(keys: &DataKeys, put: &mut PutOp) -> Result<bool, Vec<Diagnostic>> {
+fn rewrite_put(
+    keys: &DataKeys,
+    put: &mut PutOp,
+    limit: &mut ExpansionLimit,
+) -> Result<bool, Vec<Diagnostic>> {
     let is_registration = put.key.starts_with(ENDPOINT_PREFIX.as_bytes());
     let stored = if put.ignore_value {
         None
@@ -53,7 +63,20 @@ fn rewrite_put(keys: &DataKeys, put: &mut PutOp) -> Result<bool, Vec<Diagnostic>
     } else {
         None
     };
-    Ok(stored.map(|value| put.value = value.into()).is_some())
+    let Some(stored) = stored else {
+        return Ok(false);
+    };
+    limit.add_input(put.value.len());
+    let refuse = |text: String| {
+        vec![Diagnostic::new(
+            String::from_utf8_lossy(&put.key),
+            "",
+            &text,
+        )]
+    };
+    limit.charge(stored.len()).map_err(refuse)?;
+    put.value = stored.into();
+    Ok(true)
 }
 
 /// The canonical JSON of a resource that is not in the stored form. Any private key in it has yet
@@ -161,6 +184,25 @@ mod tests {
         for refusal in admit("/skein/config/default/VirtualHost/x", host) {
             assert!(refusal.unwrap_err().contains("`nowhere`"));
         }
+    }
+
+    #[test]
+    fn the_puts_of_a_transaction_share_one_limit_on_aliases() {
+        let aliases = String::from_iter((0..90).map(|it| format!(", k{it}: *a")));
+        let value = format!(
+            "{YAML}annotations: {{a: &a {}{aliases}}}",
+            "x".repeat(10_000)
+        );
+        let rewritten = |count| {
+            let txn = TxnOp {
+                compares: Vec::new(),
+                success: vec![Op::Put(PutOp::new(KEY, value.clone())); count],
+                failure: Vec::new(),
+            };
+            rewrite(&DataKeys::for_test(), Command::Txn(txn)).map(drop)
+        };
+        assert_eq!(rewritten(2), Ok(()));
+        assert!(rewritten(20).unwrap_err()[0].message.contains("expands to"));
     }
 
     #[test]

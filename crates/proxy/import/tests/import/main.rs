@@ -13,6 +13,7 @@ mod gateway_api;
 mod istio_authorization;
 mod istio_routing;
 mod kubernetes;
+mod memory;
 mod nginx;
 mod nginx_apps;
 mod nginx_files;

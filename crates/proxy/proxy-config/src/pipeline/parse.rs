@@ -14,6 +14,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use proxy_syntax::decode::{FieldError, Input, decode};
+use proxy_syntax::expansion::{ERROR_BYTES_MAX, ExpansionLimit};
 use proxy_syntax::tree::{Entry, Node, Position, Style, SyntaxError, Value};
 use proxy_syntax::{
     Diagnostic, Location, SourceMap, parse_json, parse_trees, unwrapped, with_root_cause,
@@ -68,14 +69,16 @@ pub fn parse_manifests<'a>(
     read: ReadFile<'_>,
 ) -> Result<Vec<Resource>, Vec<Diagnostic>> {
     let mut resources = Vec::new();
-    let mut errors = Vec::new();
+    let (mut errors, mut limit) = (Errors::default(), ExpansionLimit::default());
     for (source, text) in sources {
-        match with_root_cause(source, text, |text| read_source(source, text, read)) {
-            Ok(mut found) => {
-                errors.append(&mut file_errors(source, text, &found));
+        limit.add_input(text.len());
+        match with_root_cause(source, text, |text| read_source(source, text, read, limit)) {
+            Ok((mut found, remaining)) => {
+                limit = remaining;
+                add_file_errors(&mut errors, source, text, &found);
                 resources.append(&mut found);
             }
-            Err(mut found) => errors.append(&mut found),
+            Err(found) => errors.extend(found),
         }
     }
     let mut seen: HashMap<ResourceId, &Resource> = HashMap::new();
@@ -88,53 +91,84 @@ pub fn parse_manifests<'a>(
                 .unwrap_or_default();
             let text = format!("defined twice, first at {at}; remove one");
             let id = resource.id().to_string();
-            errors.push(Diagnostic::new(id, "", &text).at(resource.location.clone()));
+            errors.extend([Diagnostic::new(id, "", &text).at(resource.location.clone())]);
         }
     }
-    if errors.is_empty() {
-        Ok(resources)
-    } else {
-        Err(errors)
+    errors.or(resources)
+}
+
+/// The first errors of the inputs, up to [`ERROR_BYTES_MAX`].
+#[derive(Default)]
+struct Errors {
+    list: Vec<Diagnostic>,
+    bytes: usize,
+}
+
+impl Errors {
+    fn is_full(&self) -> bool {
+        self.bytes >= ERROR_BYTES_MAX
+    }
+
+    fn extend(&mut self, errors: impl IntoIterator<Item = Diagnostic>) {
+        let mut errors = errors.into_iter();
+        while !self.is_full()
+            && let Some(error) = errors.next()
+        {
+            self.bytes += error.size();
+            self.list.push(error);
+        }
+    }
+
+    fn or<T>(self, value: T) -> Result<T, Vec<Diagnostic>> {
+        if self.list.is_empty() {
+            Ok(value)
+        } else {
+            Err(self.list)
+        }
     }
 }
 
-/// The errors in the files of Settings, each at the position of its file in the input.
-fn file_errors(source: &str, text: &str, resources: &[Resource]) -> Vec<Diagnostic> {
+/// Adds the errors in the files of Settings, each at the position of its file in the input.
+fn add_file_errors(errors: &mut Errors, source: &str, text: &str, resources: &[Resource]) {
     let positions = LazyCell::new(|| SourceMap::new(source, text));
-    let mut errors: Vec<_> = resources.iter().flat_map(Resource::file_errors).collect();
-    for error in &mut errors {
+    let found = resources.iter().flat_map(Resource::file_errors);
+    errors.extend(found.map(|mut error| {
         let start = error.location.take();
         error.location = start.map(|it| positions.locate(&it, &error.path).unwrap_or(it));
-    }
-    errors
+        error
+    }));
 }
 
+/// Returns the resources, and `limit` with their size counted.
 fn read_source(
     source: &str,
     text: &str,
     read: ReadFile<'_>,
-) -> Result<Vec<Resource>, Vec<Diagnostic>> {
+    mut limit: ExpansionLimit,
+) -> Result<(Vec<Resource>, ExpansionLimit), Vec<Diagnostic>> {
     let reader = Reader::lenient(source);
     let documents = unwrapped(parse_trees(source, text)?);
-    let (mut resources, mut errors) = (Vec::new(), Vec::new());
+    let charged = limit.charge(documents.iter().map(Node::size).sum());
+    charged.map_err(|text| vec![Diagnostic::new(source, "", &text)])?;
+    let (mut resources, mut errors) = (Vec::new(), Errors::default());
     let mut files = Resolver::new(source, read);
     for (index, mut document) in documents.into_iter().enumerate() {
+        if errors.is_full() {
+            break;
+        }
         if let Err(error) = files.document(&mut document) {
-            errors.push(reader.syntax(source, &error));
+            errors.extend([reader.syntax(source, &error)]);
             continue;
         }
         match reader.read(document, &format!("{source}: document {}", index + 1)) {
             Ok(resource) => {
-                errors.append(&mut resource.ignored_fields());
+                errors.extend(resource.ignored_fields());
                 resources.push(resource);
             }
-            Err(mut found) => errors.append(&mut found),
+            Err(found) => errors.extend(found),
         }
     }
-    match errors.is_empty() {
-        true => Ok(resources),
-        false => Err(errors),
-    }
+    errors.or((resources, limit))
 }
 
 /// Parses the value stored under `key`: JSON, in the spellings that every version reads.

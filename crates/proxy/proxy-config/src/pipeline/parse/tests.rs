@@ -592,6 +592,38 @@ fn rejects_yaml_bombs_early() {
 }
 
 #[test]
+fn accepts_thousands_of_resources_that_merge_one_anchor() {
+    let labels = (0..30).map(|it| format!("label-{it}: some-value"));
+    let labels = labels.collect::<Vec<_>>().join(", ");
+    let first = format!(
+        "- &base {{kind: Cluster, name: a, endpoints: [10.0.0.1:80], labels: {{{labels}}}}}\n"
+    );
+    let others = (0..5000).map(|it| format!("- {{<<: *base, name: cluster-{it}}}\n"));
+    let text = first + &String::from_iter(others);
+    assert_eq!(parse_documents("in.yaml", &text).unwrap().len(), 5001);
+}
+
+#[test]
+fn documents_and_files_share_one_limit_on_aliases() {
+    let (text, aliases) = ("x".repeat(10_000), (0..90).map(|it| format!(", k{it}: *a")));
+    let fields = format!(
+        "endpoints: [10.0.0.1:80]\nannotations: {{a: &a {text}{}}}",
+        String::from_iter(aliases)
+    );
+    let files = (0..20).map(|it| format!("---\nkind: Cluster\nname: c{it}\n{fields}\n"));
+    let files: Vec<_> = files.collect();
+    let parse = |files: &[String]| parse_sources(files.iter().map(|it| ("in.yaml", it.as_str())));
+    assert_eq!(parse(&files[..8]).unwrap().len(), 8);
+    for result in [parse(&files), parse(&[files.concat()])] {
+        let error = result.unwrap_err().remove(0).to_string();
+        assert!(
+            error.contains("expands to more than its limit of"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn limits_the_errors_per_document() {
     let routes: String = (0..1000).map(|_| "- { to: 'bad name' }\n").collect();
     let found = errors(&format!(
