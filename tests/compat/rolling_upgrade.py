@@ -2,7 +2,7 @@
 # tier: long
 # area: compat
 # summary: A rolling upgrade from real binaries of the latest release, and back, with an agent and services
-# needs: root ip unshare nsenter openssl cargo git
+# needs: root ip unshare nsenter openssl curl cargo git
 # takes: 4m
 # timeout: 40m
 """Follows Upgrade and Downgrade in docs/operate/upgrade.md, under traffic and writes.
@@ -29,6 +29,9 @@ RELEASE = "0.5"
 PAUSE_SECONDS = 0.1
 # So small that the agent gets a cell of its own.
 SMALL_CELLS = "--gossip-cell-size=2"
+SERVER_FLAGS = ["--corruption-check-interval=2s", "--quota=4MiB"]
+POLICY = "{kind: KeyPolicy, name: prices, prefix: prices/, history: {versions: 100}}"
+PUT_AND_GET = 'url=$SKEIN_KEYS_ENDPOINT/v1/keys/${SKEIN_KEYS_PREFIX}a; curl -sS -X PUT -d "$0" $url; curl -sS $url'
 
 
 class Writer:
@@ -61,6 +64,59 @@ class Writer:
         return f"orders/{number}\t{number}"
 
 
+class Prices:
+    """A sync job under a KeyPolicy, which writes each value three times."""
+
+    def __init__(self, shop: Shop) -> None:
+        self.shop, self.numbers = shop, itertools.count()
+        shop.skein("apply", "-f", "-", stdin=POLICY)
+        self.first_revision = self._put("prices/tea", "first")
+        self._put("prices/tea", "second")
+        self.writes = Traffic("repeated writes", self._sync, PAUSE_SECONDS)
+
+    def check_repeat(self, *, is_recorded: bool) -> None:
+        revision = self._put("prices/tea", "second")
+        for server in self.shop.mesh.servers:
+            history = server.json("kv", "history", "prices/tea")
+            check_equal(f"{server.name} lists a repeat", history["changes"][0]["revision"] == revision, is_recorded)
+
+    def flood(self) -> None:
+        """Leaves a history that was dropped in part, which the release must then take over."""
+        for number in range(45):
+            self._put("prices/tmp/blob", f"{number:0100000}")
+
+        def subjects() -> list[str]:
+            return [it["subject"] for it in self.shop.mesh.server().json("events", "--kind=store")["events"]]
+
+        eventually("an event names the prefix that lost history", lambda: subjects() == ["prices/tmp/"])
+
+    def check_hashes(self) -> None:
+        """The corruption check's digest covers the key history, which etcd's hash does not."""
+
+        def logged(pattern: str) -> set[str]:
+            logs = "".join(it.process.log() for it in self.shop.mesh.servers)
+            return {line for line in logs.splitlines() if re.search(pattern, line)}
+
+        self.writes.wait_for_successes(4)
+        complete = "completed the corruption check.* members=3"
+        earlier = logged(complete)
+        # The first one may have begun before those writes.
+        until("all servers compare their state", lambda: len(logged(complete) - earlier) >= 2)
+        check_equal("the checks with different hashes", logged("state is corrupt|NoMajority"), set())
+
+    def finish(self) -> None:
+        self.writes.stop()
+        check_equal("failed writes", [it for it in self.writes.errors() if "outcome_unknown" not in it], [])
+        self.shop.skein("kv", "restore", "prices/tea", f"--to={self.first_revision}", "--yes")
+        confirm(self.shop.skein("get", "prices/tea").strip() == "first", "a value from before the upgrade is restored")
+
+    def _sync(self) -> None:
+        self._put("prices/sync", next(self.numbers) // 3)
+
+    def _put(self, key: str, value: object) -> int:
+        return int(json.loads(self.shop.skein("put", key, value, "-o", "json"))["revision"])
+
+
 class Upgrade:
     """Starts the services and their clients, and replaces the nodes beneath them."""
 
@@ -71,7 +127,8 @@ class Upgrade:
         self.instances = [shop.start_api(node) for node in (self.mesh.servers[1], *self.mesh.agents)]
         self.callers = [shop.start_web(node) for node in self.mesh.nodes]
         self.wait_for_services()
-        self.writer = Writer(shop)
+        self.mesh.server().apply("{ kind: Service, name: notes, keys: true }", "--wait")
+        self.writer, self.prices = Writer(shop), Prices(shop)
         # The descriptor store carries these across the restart of their own node too.
         self.visitors = [
             Traffic(f"HTTPS requests to {node.name}", partial(self.serves, node, "/", "pages"), PAUSE_SECONDS)
@@ -107,7 +164,11 @@ class Upgrade:
             check(self.is_at(RELEASE, downgrade=downgrade), "the cluster version changed before the last server")
             self.replace(server, program, version)
             self.writer.check_copy(server)
+            self.prices.check_hashes()
         eventually(f"the cluster version is {version}", lambda: self.is_at(version))
+        self.prices.check_repeat(is_recorded=downgrade)
+        self.prices.check_hashes()
+        passed(f"the servers had the same hash at each step to {version}")
         for agent in self.mesh.agents:
             self.replace(agent, program, version)
 
@@ -143,6 +204,14 @@ class Upgrade:
         self.shop.publish(edition)
         confirm(all(self.serves(it, "/edition", edition) for it in self.mesh.nodes), f"{edition}, and changes apply")
         calls.finish()
+        self.check_keys_over_http(edition)
+
+    def check_keys_over_http(self, value: str) -> None:
+        """A node of this build passes over the servers of the release."""
+        has_server = any(it.program == "skein" for it in self.mesh.servers)
+        for node in (it for it in self.mesh.nodes if it.program == "skein"):
+            output = node.host.run(self.shop.program, "run", "notes", "--", "sh", "-c", PUT_AND_GET, value)
+            check(output == value if has_server else "upgrade it" in output, f"keys on {node.name}: {output}")
 
     def versions(self) -> dict[str, str]:
         return {it["name"]: it["version"] or "" for it in self.mesh.server().json("status")["nodes"]}
@@ -151,6 +220,7 @@ class Upgrade:
         for visitor in self.visitors:
             visitor.finish()
         self.writer.finish()
+        self.prices.finish()
         confirm(all(it.poll() is None for it in self.instances + self.callers), "no `skein run` has ended")
 
 
@@ -162,12 +232,16 @@ def main() -> None:
         version = ".".join(box.skein("--version").split()[1].split(".")[:2])
         check(version != RELEASE, f"this build is {RELEASE} too")
         shop = Shop(box, SMALL_CELLS, program=previous, supervised=True)
+        for server in shop.mesh.servers:
+            server.flags += SERVER_FLAGS
+            server.environment["SKEIN_LOG"] = "info,store_raft::corruption_check=debug"
         # Short enough for certificates to be renewed while the versions are mixed.
         shop.found("--certificate-ttl=60s")
         upgrade = Upgrade(shop)
         shop.mesh.wait_until_synced()
         upgrade.wait_for_cell()
         upgrade.replace_all("skein", version, downgrade=False)
+        upgrade.prices.flood()
 
         shop.skein("downgrade", "validate", RELEASE)
         shop.skein("downgrade", "enable", RELEASE)

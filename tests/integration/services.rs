@@ -7,6 +7,7 @@ mod fallback;
 mod forward;
 mod identity;
 mod keys;
+mod keys_http;
 mod outages;
 mod ports;
 mod registration;

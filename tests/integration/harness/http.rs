@@ -78,7 +78,7 @@ impl Connection {
         self.awaiting_response
     }
 
-    /// Reads one response, which must have a `content-length` or the status 204.
+    /// Reads one response, which must not be delimited by the end of the connection.
     pub(crate) fn read_response(&mut self) -> io::Result<Response> {
         let mut head = String::new();
         self.awaiting_response = self.reader.fill_buf()?.is_empty();
@@ -96,7 +96,17 @@ impl Connection {
             head,
             body: String::new(),
         };
-        if status == 204 {
+        if matches!(status, 204 | 304) {
+            return Ok(response);
+        }
+        if response.header("transfer-encoding") == Some("chunked") {
+            let mut chunks = "\r\n".to_owned();
+            while !chunks.ends_with("\r\n0\r\n\r\n") {
+                if self.reader.read_line(&mut chunks)? == 0 {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+            }
+            response.body = unchunk(&chunks[2..]);
             return Ok(response);
         }
         let length = response.header("content-length");

@@ -22,6 +22,9 @@ pub struct RelayedCall {
 }
 
 impl RelayedCall {
+    /// The memory that one of [`Self::unread_permits`] stands for: the window of a stream.
+    pub const PERMIT_BYTES: usize = 128 << 10;
+
     /// The permits for the responses that the call's service does not read.
     pub fn unread_permits(&self) -> Arc<Semaphore> {
         Arc::clone(&self.service.unread)

@@ -1,8 +1,9 @@
-//! The keys of a service: etcd's API, relayed by its node and authorized by a server.
+//! The keys of a service: etcd's API and plain HTTP, relayed by its node and authorized by a server.
 //!
 //! | module | responsibility |
 //! |---|---|
 //! | `relay`, `unread` | The node's side: passing a local connection's calls to a server, and limiting their memory |
+//! | `failover` | Repeating a plain HTTP request on another server |
 //! | `envelope`, `body` | A relayed call, and its response stream |
 //! | `access`, `account` | The server's side: what the call may do, and the etcd user that it runs as |
 
@@ -10,5 +11,6 @@ pub mod access;
 pub(crate) mod account;
 mod body;
 pub mod envelope;
+pub(crate) mod failover;
 pub(crate) mod relay;
 mod unread;

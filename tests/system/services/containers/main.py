@@ -2,7 +2,7 @@
 # tier: ci
 # area: services
 # summary: `skein docker` with a mock engine: labels, health, Settings, replacement, and restarts of each part
-# needs: root ip nft unshare nsenter
+# needs: root ip nft unshare nsenter curl
 # takes: 1m
 """The container `web` on a server calls the container `api` on an agent. container-engines uses real engines."""
 
@@ -92,6 +92,8 @@ def check_keys(shop: Shop) -> None:
     key, env = "/skein/keys/default/web/a", {"SKEIN_KEYS_ENDPOINT": "http://240.0.0.1:2379", "SKEIN_TIMEOUT": "60s"}
     shop.web.host.skein("put", key, "stored", env=env)
     confirm("stored" in shop.server.skein("get", key), "a container writes its keys")
+    url = f"http://240.0.0.1:2379/v1/keys/{key}"
+    confirm(shop.web.host.run("curl", "-sS", url) == "stored", "it reads them over HTTP")
     for container, reason in [(shop.web, "permission denied"), (shop.api, "keys: true")]:
         refusal = container.host.attempt("skein", "get", "/skein/keys/default/api/a", env=env).stderr
         confirm(reason in refusal, f"other keys are refused ({reason})")

@@ -124,8 +124,10 @@ pub(super) fn for_keys(
     keys: &Keys,
     current: impl Fn(&str) -> Option<String>,
 ) -> Vec<(&'static str, String)> {
+    let (endpoint, prefix) = (keys.endpoint, keys.prefix.trim_end_matches('/'));
     let mut variables = vec![
-        ("SKEIN_KEYS_ENDPOINT", format!("http://{}", keys.endpoint)),
+        ("SKEIN_KEYS_URL", format!("http://{endpoint}/v1/keys/{prefix}")),
+        ("SKEIN_KEYS_ENDPOINT", format!("http://{endpoint}")),
         ("SKEIN_KEYS_PREFIX", keys.prefix.clone()),
     ];
     let is_set = |name| current(&format!("ETCDCTL_{name}")).is_some_and(|it| !it.is_empty());

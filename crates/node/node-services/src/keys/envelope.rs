@@ -28,6 +28,8 @@ const HOP_HEADERS: [&str; 8] = [
 
 /// The call with which a node selects a server.
 pub(super) const PROBE_PATH: &str = "/grpc.health.v1.Health/Check";
+/// In the response to that call: the revision that the server has applied.
+pub(super) const REVISION_HEADER: &str = "skein-relay-revision";
 
 /// Opens the envelopes that arrive at the client port.
 pub struct Envelopes {

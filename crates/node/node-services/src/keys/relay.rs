@@ -3,13 +3,15 @@
 //! The calls are streams on the node's link. Each local connection stays with its server until a
 //! call fails there, or the server stops responding.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_link::{Connection, ServerLink, Session};
+use mesh_link::{Connection, RelayedCall, ServerLink, Session};
 use node_trust::identity::local::LocalIdentity;
 use proxy_config::compiled::ResourceName;
 use rpc::Call;
 use store_api::verdict::Proposed;
+use store_api::write_id::POSITION_KEY;
 use store_server::rejection;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -21,7 +23,7 @@ use tonic::{Code, Status};
 use super::{account, body, envelope, unread};
 
 /// How long a server may take to accept a connection, and to respond to the probe.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// How long a call that requires a leader waits for a server with one. etcd's clients give up a watch
 /// that is refused while it resumes, which would otherwise happen during an election.
@@ -30,6 +32,7 @@ const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A silent server is pinged after this long, and given up after as long again.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const SILENCE_MAX: Duration = PING_INTERVAL.saturating_mul(2);
 /// How long the server of an idle connection has to respond to a ping before another is selected.
 const RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -46,6 +49,15 @@ pub(crate) struct Relay {
     server: Mutex<Option<Connection>>,
 }
 
+/// A server's response to the probe.
+pub(super) struct Health {
+    pub(super) has_leader: bool,
+    /// The position for a write's id, if all servers support ids.
+    pub(super) position: Option<u64>,
+    /// The revision that it has applied. Servers before 0.6 send none.
+    pub(super) revision: Option<u64>,
+}
+
 impl Relay {
     pub(crate) fn new(service: ResourceName, identity: NodeIdentity) -> Self {
         Self {
@@ -60,36 +72,16 @@ impl Relay {
             call.headers().contains_key("hasleader") && call.uri().path() != envelope::PROBE_PATH;
         let (link, connection) = match self.server(needs_leader).await {
             Ok(selected) => selected,
-            Err(cause) => {
-                let message = format!("skein: the node reaches no server: {cause}");
-                return rejection(&call, Proposed::No.mark(Status::unavailable(message)));
-            }
+            Err(cause) => return rejection(&call, unreachable(&cause)),
+        };
+        let permit = match self.admit(&link, &call) {
+            Ok(permit) => permit,
+            Err(status) => return rejection(&call, Proposed::No.mark(status)),
         };
         let mut blank = Call::default();
         blank.headers_mut().clone_from(call.headers());
-        let call = envelope::wrap(call, &self.service);
-        if head_bytes(&call) > HEAD_BYTES_MAX {
-            return refuse(&blank, "skein: the request's headers are too large");
-        }
-        let Some(permit) = link.admit_relayed_call(&account::name(&self.service)) else {
-            return refuse(&blank, "skein: this service has too many open calls");
-        };
-        let permits = permit.unread_permits();
-        let mut session = connection.session;
-        let sent = session.call(call);
-        let mut silence = Box::pin(async move {
-            let _permit = permit;
-            session.silence(PING_INTERVAL).await;
-            lost()
-        });
-        let response = tokio::select! {
-            response = sent => response.ok(),
-            _ = &mut silence => None,
-        };
-        let response = match response {
-            Some(response) => body::until(response.map(|it| unread::limited(it, permits)), silence),
-            None => rejection(&blank, lost()),
-        };
+        let response = self.send(connection.session, call, &permit).await;
+        let response = response.unwrap_or_else(|| rejection(&blank, lost()));
         let code = Status::from_header_map(response.headers()).map(|it| it.code());
         let has_failed = response.status().is_server_error()
             || matches!(
@@ -104,12 +96,48 @@ impl Relay {
         response
     }
 
-    async fn server(&self, needs_leader: bool) -> Result<(ServerLink, Connection), String> {
-        let deadline = Instant::now() + ELECTION_WAIT;
+    pub(super) async fn link(&self) -> Result<ServerLink, String> {
         let mut identity = self.identity.clone();
         drop(timeout(CONNECT_TIMEOUT, identity.wait_for(Option::is_some)).await);
         let link = identity.borrow().as_ref().map(|it| it.link().clone());
-        let link = link.ok_or("it is still starting")?;
+        link.ok_or_else(|| "it is still starting".to_owned())
+    }
+
+    /// Applies the limits that protect the link.
+    pub(super) fn admit(&self, link: &ServerLink, call: &Call) -> Result<Arc<RelayedCall>, Status> {
+        let refusal = |message| Status::resource_exhausted(format!("skein: {message}"));
+        if head_bytes(call) > HEAD_BYTES_MAX {
+            return Err(refusal("the request's headers are too large"));
+        }
+        let permit = link.admit_relayed_call(&account::name(&self.service));
+        (permit.map(Arc::new)).ok_or_else(|| refusal("this service has too many open calls"))
+    }
+
+    /// Sends `call` once. Returns `None` if the server fails or falls silent before it responds.
+    pub(super) async fn send(
+        &self,
+        mut session: Session,
+        call: Call,
+        permit: &Arc<RelayedCall>,
+    ) -> Option<Response<Body>> {
+        let (permits, permit) = (permit.unread_permits(), Arc::clone(permit));
+        let sent = session.call(envelope::wrap(call, &self.service));
+        let mut silence = Box::pin(async move {
+            let _permit = permit;
+            session.silence(PING_INTERVAL).await;
+            lost()
+        });
+        let response = tokio::select! {
+            response = sent => response.ok()?,
+            _ = &mut silence => return None,
+        };
+        let response = response.map(|it| unread::limited(it, permits));
+        Some(body::until(response, silence))
+    }
+
+    async fn server(&self, needs_leader: bool) -> Result<(ServerLink, Connection), String> {
+        let deadline = Instant::now() + ELECTION_WAIT;
+        let link = self.link().await?;
         let mut server = self.server.lock().await;
         if let Some(open) = server.as_ref()
             && open.session.is_usable()
@@ -136,45 +164,52 @@ impl Relay {
                 Ok(connection) => connection,
                 Err(error) => return leaderless.ok_or(error),
             };
-            let probe = timeout(CONNECT_TIMEOUT, self.probe(connection.session.clone())).await;
-            match probe {
-                Ok(Ok(true)) => return Ok((connection, true)),
-                Ok(Ok(false)) => leaderless = Some((connection, false)),
-                Ok(Err(status)) => round.failed(&connection.server, status.message()),
-                Err(_) => round.failed(&connection.server, "timed out"),
+            match self.probe(connection.session.clone()).await {
+                Ok(health) if health.has_leader => return Ok((connection, true)),
+                Ok(_) => leaderless = Some((connection, false)),
+                Err(error) => round.failed(&connection.server, &error),
             }
         }
     }
 
-    /// Returns whether the server has a leader.
-    async fn probe(&self, mut server: Session) -> Result<bool, Status> {
+    pub(super) async fn probe(&self, mut server: Session) -> Result<Health, String> {
         let empty_message = Body::new("\0".repeat(5));
         let probe = Request::post(envelope::PROBE_PATH)
             .header(header::CONTENT_TYPE, "application/grpc")
             .header("hasleader", "true")
             .body(empty_message)
             .expect("a constant request");
-        let response = server.call(envelope::wrap(probe, &self.service)).await?;
-        match Status::from_header_map(response.headers()) {
-            None => Ok(true),
-            Some(status) if status.code() == Code::Unavailable => Ok(false),
-            Some(status) => Err(status),
-        }
+        let sent = server.call(envelope::wrap(probe, &self.service));
+        let response = (timeout(CONNECT_TIMEOUT, sent).await)
+            .map_err(|_| "timed out")?
+            .map_err(|status| status.message().to_owned())?;
+        let has_leader = match Status::from_header_map(response.headers()) {
+            None => true,
+            Some(status) if status.code() == Code::Unavailable => false,
+            Some(status) => return Err(status.message().to_owned()),
+        };
+        let number = |name| response.headers().get(name)?.to_str().ok()?.parse().ok();
+        Ok(Health {
+            has_leader,
+            position: number(POSITION_KEY),
+            revision: number(envelope::REVISION_HEADER),
+        })
     }
 }
 
 /// Counts as in RFC 9113, 6.5.2.
 fn head_bytes(call: &Call) -> usize {
     let fields = call.headers().iter();
-    fields
-        .map(|(name, value)| name.as_str().len() + value.len() + 32)
-        .sum()
+    let fields = fields.map(|(name, value)| name.as_str().len() + value.len() + 32);
+    let path = call.uri().path_and_query().map(|it| it.as_str().len());
+    fields.chain(path).sum()
 }
 
-fn refuse(call: &Call, message: &str) -> Response<Body> {
-    rejection(call, Proposed::No.mark(Status::resource_exhausted(message)))
+pub(super) fn unreachable(cause: &str) -> Status {
+    let message = format!("skein: the node reaches no server: {cause}");
+    Proposed::No.mark(Status::unavailable(message))
 }
 
-fn lost() -> Status {
+pub(super) fn lost() -> Status {
     Status::unavailable("skein: the node lost its connection to a server")
 }

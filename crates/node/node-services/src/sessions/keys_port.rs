@@ -1,4 +1,4 @@
-//! Where local services reach etcd's API: a loopback port, and a fixed address in each workload.
+//! Where local services reach their keys: a loopback port, and a fixed address in each workload.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -15,7 +15,7 @@ use node_base::state::active_config::ActiveConfig;
 use proxy_config::compiled::ResourceName;
 use proxy_server::Identified;
 use service_local::owner::{self, Client, Owner};
-use store_server::rejection;
+use store_server::{is_key_path, rejection};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
@@ -25,8 +25,8 @@ use tonic::body::Body;
 
 use super::callers::CallerTable;
 use crate::catalog::Catalog;
-use crate::keys::account;
 use crate::keys::relay::{NodeIdentity, Relay};
+use crate::keys::{account, failover};
 
 /// The connections of one [`Source`]. As many again get an error, and any further ones are closed.
 const CONNECTIONS_MAX: usize = 256;
@@ -230,6 +230,7 @@ async fn respond(
     call: rpc::Call,
 ) -> Result<Response<Body>, Infallible> {
     Ok(match relay {
+        Ok(relay) if is_key_path(call.uri().path()) => failover::forward(&relay, call).await,
         Ok(relay) => relay.forward(call).await,
         Err(status) => rejection(&call, status),
     })

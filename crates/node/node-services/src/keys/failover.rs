@@ -1,0 +1,333 @@
+//! Fails over a service's request for keys over HTTP, so that the application needs no retry.
+//!
+//! A read is repeated on the next server, with what is left of its wait. A write whose response is
+//! lost is first settled by its id (see [`store_api::write_id`]), and sent again only if that
+//! cancelled it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full, Limited};
+use lifecycle::Backoff;
+use mesh_link::{Connection, RelayedCall, ServerLink, Session};
+use rpc::Call;
+use store_api::errors;
+use store_api::verdict::{PROPOSED_KEY, Proposed};
+use store_api::write_id::{ID_KEY, WriteId};
+use store_server::{JSON_BYTES_MAX, KeyQuery, check_browser, key_error};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::request::Parts;
+use tonic::codegen::http::{HeaderValue, Response, StatusCode, Uri};
+
+use super::relay::{CONNECT_TIMEOUT, Health, Relay, SILENCE_MAX, lost, unreachable};
+
+/// How long a request looks for a server with a quorum.
+const FAILOVER_MAX: Duration = Duration::from_secs(10);
+/// The pause between two rounds over the servers.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
+/// How long a read waits at a server without a quorum, before the others are tried again.
+const STALE_WAIT_MAX: Duration = Duration::from_secs(5);
+
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+const ERROR_BYTES_MAX: usize = 16 << 10;
+const CANCELLED_HEADER: &str = "skein-write-cancelled";
+
+/// Responds to `call`, whose path is that of a key or prefix.
+pub(crate) async fn forward(relay: &Relay, call: Call) -> Response<Body> {
+    match Request::admit(relay, call).await {
+        Ok(request) => Box::pin(request.run()).await,
+        Err(status) => key_error(&Proposed::No.mark(status)),
+    }
+}
+
+/// A request that can be sent more than once.
+struct Request<'a> {
+    relay: &'a Relay,
+    link: ServerLink,
+    permit: Arc<RelayedCall>,
+    head: Parts,
+    body: Bytes,
+    _body_permits: Vec<OwnedSemaphorePermit>,
+    allows_stale: bool,
+    wait_end: Instant,
+    /// The attempt of a write that may have been applied.
+    unsettled: Option<WriteId>,
+}
+
+/// The response for the client, or the reason to try another server.
+type Attempt = Result<Response<Body>, String>;
+
+impl<'a> Request<'a> {
+    async fn admit(relay: &'a Relay, call: Call) -> Result<Self, Status> {
+        check_browser(call.headers(), call.uri())?;
+        if call.headers().contains_key(ID_KEY) {
+            return Err(Status::invalid_argument(format!(
+                "skein: the node gives each write its id; remove the header {ID_KEY}"
+            )));
+        }
+        let query = KeyQuery::parse(call.uri().query())?;
+        let link = relay.link().await.map_err(|cause| unreachable(&cause))?;
+        let permit = relay.admit(&link, &call)?;
+        let (head, body) = call.into_parts();
+        let is_read = head.method.is_safe();
+        let (body, _body_permits) = timeout(BODY_TIMEOUT, buffer(body, permit.unread_permits()))
+            .await
+            .map_err(|_| Status::invalid_argument("skein: the request's body timed out"))??;
+        Ok(Self {
+            relay,
+            link,
+            permit,
+            head,
+            body,
+            _body_permits,
+            allows_stale: is_read && query.allows_stale,
+            wait_end: Instant::now() + if is_read { query.wait } else { Duration::ZERO },
+            unsettled: None,
+        })
+    }
+
+    async fn run(mut self) -> Response<Body> {
+        let (mut backoff, mut deadline) = (BACKOFF, Instant::now() + FAILOVER_MAX);
+        // The time at a server with a leader does not count, up to the end of the wait.
+        let horizon = self.wait_end.max(Instant::now() + SILENCE_MAX);
+        let extended = || Instant::now().min(horizon) + FAILOVER_MAX;
+        loop {
+            let (mut round, mut leaderless) = (self.link.round(), Vec::new());
+            let cause = loop {
+                let connection = match round.select(CONNECT_TIMEOUT).await {
+                    Ok(connection) => connection,
+                    Err(cause) => break cause,
+                };
+                let error = match self.relay.probe(connection.session.clone()).await {
+                    Err(error) => error,
+                    Ok(Health { revision: None, .. }) => {
+                        "it serves no keys over HTTP; upgrade it to 0.6".to_owned()
+                    }
+                    Ok(health) if !health.has_leader => {
+                        leaderless.push((health.revision, connection.clone()));
+                        "no quorum".to_owned()
+                    }
+                    Ok(health) => match self.attempt(&connection, health.position).await {
+                        Ok(response) => return response,
+                        Err(error) => {
+                            deadline = extended();
+                            error
+                        }
+                    },
+                };
+                round.failed(&connection.server, &error);
+            };
+            // Always the same server, or a client would alternate between their states.
+            let newest = (leaderless.into_iter().filter(|_| self.allows_stale))
+                .max_by_key(|(revision, connection)| (*revision, connection.server.clone()));
+            if let Some((_, connection)) = newest {
+                let is_last = self.remaining_wait() <= STALE_WAIT_MAX;
+                if let Ok(response) = self.read(connection.session, true).await {
+                    if is_last || response.status() != StatusCode::NOT_MODIFIED {
+                        return response;
+                    }
+                    deadline = extended();
+                    continue;
+                }
+            }
+            if Instant::now() >= deadline {
+                return match self.unsettled {
+                    Some(_) => outcome_unknown(&cause),
+                    None => key_error(&Proposed::No.mark(Status::unavailable(format!(
+                        "skein: the node finds no server with a quorum: {cause}"
+                    )))),
+                };
+            }
+            backoff.wait().await;
+        }
+    }
+
+    async fn attempt(&mut self, connection: &Connection, position: Option<u64>) -> Attempt {
+        if self.head.method.is_safe() {
+            // A server that loses its quorum must end the wait, because the others may have one.
+            return self.read(connection.session.clone(), false).await;
+        }
+        if let Some(id) = self.unsettled {
+            position.ok_or("it cannot settle a write")?;
+            let settles = true;
+            let response = self
+                .write(connection, Some(WriteId { settles, ..id }))
+                .await;
+            let response = response.ok_or_else(lost_reason)?;
+            let status = response.status();
+            if status.is_success() || status == StatusCode::PRECONDITION_FAILED {
+                return Ok(response);
+            } else if has_failed(&response) || status == StatusCode::TOO_MANY_REQUESTS {
+                return Err(reason(response).await);
+            } else if !response.headers().contains_key(CANCELLED_HEADER) {
+                return Ok(outcome_unknown(&reason(response).await));
+            }
+            self.unsettled = None;
+        }
+        let id = position.map(|position| WriteId {
+            position,
+            nonce: rand::random(),
+            settles: false,
+        });
+        let error = match self.write(connection, id).await {
+            // The id is new, so this server's position was out of date.
+            Some(response) if response.status() == StatusCode::GONE => {
+                return Err(reason(response).await);
+            }
+            Some(response) if !has_failed(&response) => return Ok(response),
+            Some(response)
+                if response
+                    .headers()
+                    .get(PROPOSED_KEY)
+                    .is_some_and(|it| it == "no") =>
+            {
+                return Err(reason(response).await);
+            }
+            Some(response) => reason(response).await,
+            None => lost_reason(),
+        };
+        self.unsettled = id;
+        match id {
+            Some(_) => Err(error),
+            None => Ok(outcome_unknown(&error)),
+        }
+    }
+
+    async fn read(&self, session: Session, is_stale: bool) -> Attempt {
+        let limit = if is_stale {
+            STALE_WAIT_MAX
+        } else {
+            Duration::MAX
+        };
+        let mut call = self.call();
+        *call.uri_mut() = with_query(&self.head.uri, self.remaining_wait().min(limit), is_stale)
+            .ok_or("the URL is too long")?;
+        match self.relay.send(session, call, &self.permit).await {
+            Some(response) if has_failed(&response) => Err(reason(response).await),
+            response => response.ok_or_else(lost_reason),
+        }
+    }
+
+    async fn write(&self, connection: &Connection, id: Option<WriteId>) -> Option<Response<Body>> {
+        let mut call = self.call();
+        if let Some(id) = id {
+            let value = HeaderValue::try_from(id.to_string()).expect("an id is ASCII");
+            call.headers_mut().insert(ID_KEY, value);
+        }
+        let session = connection.session.clone();
+        self.relay.send(session, call, &self.permit).await
+    }
+
+    fn call(&self) -> Call {
+        Call::from_parts(self.head.clone(), Body::new(Full::new(self.body.clone())))
+    }
+
+    fn remaining_wait(&self) -> Duration {
+        self.wait_end.duration_since(Instant::now())
+    }
+}
+
+/// Reads `body` into memory, where it counts like the service's unread responses.
+async fn buffer(
+    mut body: Body,
+    budget: Arc<Semaphore>,
+) -> Result<(Bytes, Vec<OwnedSemaphorePermit>), Status> {
+    let (mut bytes, mut permits) = (Vec::new(), Vec::new());
+    while let Some(frame) = body.frame().await {
+        let interrupted = |_| Status::invalid_argument("skein: the request's body is incomplete");
+        let data = frame.map_err(interrupted)?.into_data().unwrap_or_default();
+        if bytes.len() + data.len() > JSON_BYTES_MAX {
+            return Err(errors::request_too_large());
+        }
+        while permits.len() * RelayedCall::PERMIT_BYTES < bytes.len() + data.len() {
+            permits.push(Arc::clone(&budget).try_acquire_owned().map_err(|_| {
+                Status::resource_exhausted(
+                    "skein: this service has too many writes in flight or unread responses; \
+                     send fewer at once",
+                )
+            })?);
+        }
+        bytes.extend_from_slice(&data);
+    }
+    bytes.shrink_to_fit();
+    Ok((bytes.into(), permits))
+}
+
+/// `uri` with other values of `wait` and `stale`.
+fn with_query(uri: &Uri, wait: Duration, is_stale: bool) -> Option<Uri> {
+    let mut target = format!(
+        "{}?wait={}ms&stale={is_stale}",
+        uri.path(),
+        wait.as_millis()
+    );
+    for parameter in uri.query().unwrap_or_default().split('&') {
+        if !matches!(parameter.split('=').next(), Some("" | "wait" | "stale")) {
+            target.extend(["&", parameter]);
+        }
+    }
+    target.parse().ok()
+}
+
+/// Whether another server may do better. A full store is full on all of them.
+fn has_failed(response: &Response<Body>) -> bool {
+    response.status().is_server_error() && response.status() != StatusCode::INSUFFICIENT_STORAGE
+}
+
+/// The message of an error response.
+async fn reason(response: Response<Body>) -> String {
+    let status = response.status();
+    let body = Limited::new(response.into_body(), ERROR_BYTES_MAX);
+    let body = body.collect().await.unwrap_or_default().to_bytes();
+    let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    (json["error"].as_str()).map_or_else(|| status.to_string(), str::to_owned)
+}
+
+fn lost_reason() -> String {
+    lost().message().to_owned()
+}
+
+fn outcome_unknown(cause: &str) -> Response<Body> {
+    key_error(&Proposed::Unknown.mark(Status::deadline_exceeded(format!(
+        "skein: the write's outcome is unknown, and it may still be applied: {cause}; read the key \
+         before you write it again"
+    ))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn buffered_bodies_share_the_services_budget() {
+        let read = |bytes, budget| buffer(Body::new("x".repeat(bytes)), Arc::clone(budget));
+        let (small, large) = (Arc::new(Semaphore::new(2)), Arc::new(Semaphore::new(512)));
+        let held = read(RelayedCall::PERMIT_BYTES + 1, &small).await.unwrap();
+        let refusal = read(1, &small).await.unwrap_err();
+        assert_eq!(refusal.code(), tonic::Code::ResourceExhausted);
+        assert!(read(0, &small).await.is_ok(), "a read needs no permit");
+        drop(held);
+        assert_eq!(read(1, &small).await.unwrap().0, "x");
+
+        let refusal = read(JSON_BYTES_MAX + 1, &large).await.unwrap_err();
+        assert_eq!(refusal.message(), errors::request_too_large().message());
+    }
+
+    #[test]
+    fn a_repeated_read_keeps_its_key_and_other_parameters() {
+        for (sent, kept) in [
+            ("", ""),
+            ("?", ""),
+            ("?stale=true&values=json&wait=1m", "&values=json"),
+        ] {
+            let uri = format!("/v1/keys//a/../%2F{sent}").parse().unwrap();
+            let repeated = with_query(&uri, Duration::from_millis(1500), false).unwrap();
+            let expected = format!("/v1/keys//a/../%2F?wait=1500ms&stale=false{kept}");
+            assert_eq!(repeated.to_string(), expected);
+            assert!(!KeyQuery::parse(repeated.query()).unwrap().allows_stale);
+        }
+    }
+}
