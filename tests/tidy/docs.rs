@@ -87,6 +87,19 @@ fn every_relative_link_resolves() {
     assert_none(&violations);
 }
 
+#[test]
+fn following_a_services_keys_takes_few_lines() {
+    let page = read_to_string(root().join("docs/store/from-code.md")).unwrap();
+    for (language, lines_max) in [("python\n", 15), ("js\n", 15), ("go\n", 25)] {
+        let mut blocks = page.split("```").filter_map(|it| it.strip_prefix(language));
+        let program = blocks.find(|it| it.contains("SKEIN_KEYS_URL")).unwrap();
+        let is_import = |it: &&str| it.starts_with("import ") || it.starts_with("from ");
+        let paragraphs = program.split("\n\n").filter(|it| !is_import(it));
+        let lines = paragraphs.flat_map(str::lines).count();
+        assert!(lines <= lines_max, "{language}has {lines} lines");
+    }
+}
+
 /// Counts words as `wc -w` does, including code and tables.
 fn word_count(page: &Path) -> usize {
     read_to_string(page).unwrap().split_whitespace().count()

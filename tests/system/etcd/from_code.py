@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 # tier: long
 # area: store
-# summary: The Rust, Python and Node programs of docs/store/from-code.md, through kills, expiry and a CA rotation
-# needs: ip unshare openssl node node:etcd3=npm:etcd3@1.1 python:requests=pip:requests==2.*
+# summary: The programs of docs/store/from-code.md outside the mesh, through kills, expiry and a CA rotation
+# needs: ip unshare openssl python:requests=pip:requests==2.*
 # takes: 1m
 """Runs the guide's code blocks against a mesh made by `skein init`, while a writer changes the config without pause."""
 
@@ -16,8 +16,8 @@ from base64 import b64encode
 
 import requests
 from harness.checks import check, check_equal, confirm, eventually, passed, until
+from harness.followers import guide_block
 from harness.hosts import Host, Process
-from harness.manual import code_blocks
 from harness.meshes import Mesh, loopback_nodes
 from harness.paths import ROOT, TARGET
 from harness.sandbox import Sandbox, sandbox
@@ -67,8 +67,7 @@ def steps(program: Process) -> list[int]:
     """The writer's step in each printed copy, which must be a state that the store had."""
     found = []
     for line in program.output().split("\n")[:-1]:
-        # The Rust program prints the keys without their prefix.
-        config = {key.removeprefix(PREFIX): value for key, value in json.loads(line).items()}
+        config = json.loads(line)
         greeting = config.pop("greeting", None)
         check(greeting == "hello" and list(config.values()) == [""], f"{program.name} printed {line}")
         found.append(int(next(iter(config))))
@@ -80,12 +79,17 @@ def all_follow(programs: list[Process], writer: Writer, when: str) -> None:
     start = writer.step + 1
 
     def is_watching(program: Process) -> bool:
-        # Reads alone are a second apart, and would not show consecutive steps.
-        return sum(old > start and new == old + 1 for old, new in itertools.pairwise(steps(program))) >= 5
+        # Reads alone are a second apart, and would not show consecutive steps. A waiting GET may skip some.
+        gap_max = 5 if program.name.endswith("python") else 1
+        return sum(old > start and 0 < new - old <= gap_max for old, new in itertools.pairwise(steps(program))) >= 5
 
     for program in programs:
         until(f"{program.name} follows {when}", lambda it=program: is_watching(it))
     passed(f"all programs follow {when}")
+
+
+def rendered(box: Sandbox) -> dict[str, str]:
+    return json.loads((box.home / "shop.json").read_text())
 
 
 def fails_with(host: Host, message: str, **env: str) -> None:
@@ -108,7 +112,8 @@ def main(box: Sandbox) -> None:
     mesh = Mesh(loopback_nodes(box, 3)).init("--certificate-ttl=30s")
     endpoints = [f"https://{address}" for address in mesh.addresses("client")]
     replacements = {f"https://m{n}:2379": endpoint for n, endpoint in enumerate(endpoints, 1)}
-    access, variables, _, rust, _, _, python, node, _ = code_blocks("store/from-code.md", replacements)
+    markers = ("skein user add", "export ETCDCTL", "usage: watch PREFIX", "HTTPSConnection", "skein render")
+    access, variables, rust, python, render = (guide_block(it, replacements) for it in markers)
     example = (ROOT / "crates/store-client/examples/watch.rs").read_text()
     check_equal("the guide's Rust program", rust, example[example.index("use std") :])
     check_equal("its crates", set(re.findall(r"(?<![\w:.])(\w+)::", rust)), {"std", "store_client", "tokio"})
@@ -129,8 +134,7 @@ def main(box: Sandbox) -> None:
     programs = [box.start("login", EXAMPLES / "watch", PREFIX, env={"SKEIN_CONTEXT": "tool"})]
     commands = {
         "rust": [EXAMPLES / "watch"],
-        "python": ["python3", box.write("watch.py", python)],
-        "node": ["node", box.write("watch.cjs", node)],
+        "python": ["python3", box.write("outside.py", python)],
     }
     for name, command in commands.items():
         shell = ["sh", "-ec", f'{variables}exec "$@"', "sh", *command]
@@ -149,12 +153,20 @@ def main(box: Sandbox) -> None:
     expiry = ("openssl", "x509", "-checkend", 0, "-in", first)
     eventually("the login's first certificate has expired", lambda: "will expire" in box.attempt(*expiry).stdout)
     box.skein("ca", "rotate", "--now", "--wait")
+    renderer = box.start("render", "sh", "-ec", variables + render)
+    until("the file is rendered", lambda: rendered(box))
+    renderer.kill()
     for server in mesh.servers:
         server.kill()
+    saved = rendered(box)
+    renderer = box.start("render-again", "sh", "-ec", variables + render, env={"SKEIN_TIMEOUT": "5s"})
+    until("render reports the outage", renderer.log)
+    confirm(rendered(box) == saved and saved["greeting"] == "hello", "the file is there while every server is down")
     for server in mesh.servers:
         server.start()
     mesh.wait_until_ready()
     all_follow(programs, writer, "after a CA rotation and a restart of all servers")
+    eventually("the file follows again", lambda: rendered(box) != saved)
 
     box.skein("identity", "revoke", "tool")
     for server in mesh.servers:

@@ -12,7 +12,7 @@ from clients import AGENT, PLACES, SERVERS, Clients
 from harness.checks import check, check_equal, until
 from harness.client import request
 from harness.disks import Disk
-from harness.hosts import Host
+from harness.hosts import Host, Process
 from harness.machines import Bridge, Machine
 from harness.meshes import Mesh
 from harness.nodes import Node
@@ -46,6 +46,9 @@ class Deployment:
 
     `monitor` is another account on it, whose login has that role.
     """
+
+    # The program that follows the keys of `worker`.
+    follower: Process
 
     def __init__(self, box: Sandbox) -> None:
         box.resolve_services()

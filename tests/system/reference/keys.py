@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from clients import AGENT, SERVERS
 from deployment import Deployment
 from harness.checks import check_equal, eventually
+from harness.followers import start_follower, wait_for_config
 from harness.traffic import Traffic
 
 KEY = "/shop/settings/release"
@@ -23,6 +24,11 @@ def start_rendering(deployment: Deployment) -> None:
     template = laptop.write("release.j2", TEMPLATE)
     test = '--check=grep -q instances "$SKEIN_RENDER_FILE"'
     laptop.start("render", "skein", "render", template, "--to=release.conf", "--watch", test, "--", *reload)
+
+
+def start_following(deployment: Deployment) -> None:
+    """The manual's program follows the keys of `worker` over HTTP, and also has to outlast every server."""
+    deployment.follower = start_follower(deployment.nodes[AGENT].host, "python", "worker")
 
 
 @contextlib.contextmanager
@@ -62,3 +68,4 @@ def share_between_workers(deployment: Deployment) -> None:
     writer, reader = (deployment.nodes[it].host for it in (AGENT, SERVERS[0]))
     eventually("a worker writes its key", lambda: writer.skein(*etcdctl, "put", key, release))
     check_equal("the worker's key", reader.skein(*etcdctl, "get", key).split(), [key, release])
+    wait_for_config(deployment.follower, {"release": release})

@@ -55,6 +55,7 @@ def set_up(deployment: Deployment, judge: Judge) -> None:
         judge.begin_outage(place)
     deployment.set_up()
     keys.start_rendering(deployment)
+    keys.start_following(deployment)
     key_history.write_and_delete(deployment)
     until("every client succeeds", lambda: all(it.has_succeeded(since=0) for it in deployment.clients.all()))
     for place in PLACES:

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 # tier: long
 # area: store services
-# summary: Services use their keys with skein, etcdctl, curl and npm's etcd3, through kills, renewals and revocation
+# summary: Services use their keys with HTTP, skein, etcdctl and npm's etcd3, through kills, renewals and revocation
 # needs: root ip nft unshare nsenter etcdctl curl openssl node node:etcd3=npm:etcd3@1.1
 # takes: 1m
 """Three servers and an agent, with certificates that last 30 s."""
@@ -12,6 +12,7 @@ import signal
 from base64 import b64encode
 
 from harness.checks import check, check_equal, confirm, eventually, passed, until
+from harness.followers import start_follower
 from harness.hosts import Host, Process
 from harness.machines import Bridge, Machine
 from harness.manual import code_blocks
@@ -51,6 +52,10 @@ def post(path: str, **body: object) -> tuple[str, ...]:
     return ("sh", "-c", f'curl -sSN "$SKEIN_KEYS_ENDPOINT/v3/{path}" -d "$0"', json.dumps(body))
 
 
+def curl(path: str, *flags: str) -> tuple[str, ...]:
+    return ("sh", "-c", f'curl -sS "$@" "$SKEIN_KEYS_URL/{path}"', "curl", *flags)
+
+
 def refused(host: Host, reason: str, *command: object) -> None:
     result = host.attempt(*command)
     check(reason in result.stdout + result.stderr, f"{command}: expected {reason!r}, found {result}")
@@ -62,11 +67,18 @@ def check_clients(host: Host, *flags: str) -> None:
     check("one" in host.run(*run, *ETCDCTL, "get", key), "etcdctl does not read the key")
     host.run(*run, *ETCDCTL, "txn", stdin=f'value("{key}") = "one"\n\nput {key} two\n\n\n')
     check(encode("two") in host.run(*run, *post("kv/range", key=encode(key))), "the gateway does not read the key")
+    name = key.removeprefix(SHOP)
+    check_equal("the key over HTTP", host.run(*run, *curl(name)), "two")
+    host.run(*run, *curl("db/host", "-f", "-X", "PUT", "-d", "db1"))
+    check_equal("all keys over HTTP", json.loads(host.run(*run, *curl(""))), {name: "two", "db": {"host": "db1"}})
+    host.run(*run, *curl("db/host", "-f", "-X", "DELETE"))
     host.run(*run, *ETCDCTL, "lock", f"{SHOP}lock", "true")
     check("two" in host.run(*run, "skein", "lock", f"{SHOP}lock", "--", "skein", "get", key), "no read under a lock")
     check('"key"' in host.run(*run, *post("lock/lock", name=encode(key))), "the gateway grants no lock")
     host.run(*run, *ETCDCTL, "put", key, stdin="x" * 1_000_000)
     check(len(host.run(*run, *ETCDCTL, "get", key)) > 1_000_000, "a large value is cut")
+    host.run(*run, *curl(name, "-f", "-X", "PUT", "--data-binary", "@-"), stdin="y" * 1_000_000)
+    check(host.run(*run, *curl(name)) == "y" * 1_000_000, "a large value is cut over HTTP")
     check_equal("deleted keys", host.run(*run, *ETCDCTL, "del", "--prefix", SHOP).strip(), "2")
     passed(f"all clients work on {host.name} {flags}")
 
@@ -92,6 +104,7 @@ def check_confinement(host: Host) -> None:
         refused(host, "permission denied", *shop(), *ETCDCTL, *command.split())
     refused(host, "permission denied", *shop(), "skein", "token", "create", "--role=admin")
     refused(host, "permission denied", *shop(), *post("cluster/member/list"))
+    refused(host, "permission denied", *shop(), *curl("../bank/a"))
     direct = ("skein", "get", f"{SHOP}a", "--endpoints=http://127.77.0.1:948")
     refused(host, "does not run as a service", *direct)
     refused(host, "keys: true", "skein", "run", "plain", "--", *direct)
@@ -152,6 +165,8 @@ def check_outages(mesh: Mesh) -> None:
         host.start("etcdctl", *shop("--isolate"), *ETCDCTL, "watch", "--rev=1", f"{SHOP}step"),
         host.start("watch", *shop(), "skein", "watch", "--initial", f"{SHOP}step"),
         host.start("npm", *shop(), "node", "-e", PROGRAM),
+        start_follower(host, "python", "shop", "--isolate"),
+        start_follower(host, "node", "shop"),
     ]
     lease = host.run(*shop(), *ETCDCTL, "lease", "grant", 30).split()[1]
     keeper = host.start("lease", *shop(), *ETCDCTL, "lease", "keep-alive", lease)
@@ -167,6 +182,8 @@ def check_outages(mesh: Mesh) -> None:
     frozen.send_signal(signal.SIGSTOP)
     all_follow(mesh, watchers, "past a frozen leader")
     frozen.send_signal(signal.SIGCONT)
+    for follower in watchers[-2:]:
+        check("cannot read" not in follower.log(), f"{follower.name} noticed a fail-over: {follower.log()}")
     expiry = ("openssl", "x509", "-checkend", 0, "-in", first)
     until("the agent's first certificate expires", lambda: "will expire" in host.attempt(*expiry).stdout)
     all_follow(mesh, watchers, "after a renewal")
@@ -202,9 +219,10 @@ def check_guide(server: Node) -> None:
     host = server.host
     config, first_steps, program, permissions, removal = code_blocks("services/keys.md", {})
     server.apply(config, "--wait")
-    host.run("sh", "-ec", first_steps + permissions)
+    check("hello" in host.run("sh", "-ec", first_steps + permissions), "curl does not read the key")
     check_equal("the program's output", host.run(*shop(), "node", "-e", program), "hello\n")
     refused(host, "permission denied", *shop(), "skein", "put", f"{SHOP}a", 1)
+    refused(host, "permission denied", *shop(), *curl("a", "-X", "PUT"))
     host.run("sh", "-ec", removal)
     writers = [host.start(f"writer{n}", *shop(), *ETCDCTL, "put", f"{SHOP}a", n) for n in range(6)]
     for writer in writers:

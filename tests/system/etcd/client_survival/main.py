@@ -2,7 +2,7 @@
 # tier: long
 # area: store
 # summary: Long-running Rust, Go, Node and Python programs and Skein's commands survive failures, compared with etcd
-# needs: root ip unshare nsenter openssl etcd etcdctl strace=apt:strace node node:etcd3=npm:etcd3@1.1
+# needs: root ip unshare nsenter openssl curl etcd etcdctl strace=apt:strace node node:etcd3=npm:etcd3@1.1
 # needs: /usr/bin/go=apt:golang-go /usr/share/gocode/src/go.etcd.io/etcd/clientv3=apt:golang-etcd-server-dev
 # needs: python:grpc python-package:etcd3=pip:etcd3==0.12.*
 # takes: 7m
@@ -20,9 +20,10 @@ from harness.checks import check, passed, skip_part
 from harness.machines import Bridge
 from harness.sandbox import sandbox
 from observer import Observer
+from service import Service
 from stores import Etcd, Skein
 
-CHOICES = {"stores": ["skein", "etcd"], "clients": list(clients.WORKERS), "phases": list(phases.PHASES)}
+CHOICES = {"stores": ["skein", "etcd"], "clients": [*clients.WORKERS, "http"], "phases": list(phases.PHASES)}
 
 
 def main() -> None:
@@ -35,11 +36,12 @@ def main() -> None:
         for name, choices in CHOICES.items():
             if omitted := [it for it in choices if it not in getattr(options, name)]:
                 skip_part(f"--{name} leaves out {', '.join(omitted)}")
-        commands = {name: clients.prepare(box, name) for name in options.clients}
+        commands = {name: clients.prepare(box, name) for name in options.clients if name != "http"}
         bridge = Bridge(box)
         stores = [Skein(bridge, "skein") if it == "skein" else Etcd(bridge, options.etcd) for it in options.stores]
         box.replace_file("/etc/hosts", "".join(f"{ip} {name}\n" for it in stores for name, ip in it.names.items()))
-        observers = {it.name: Observer(it, commands) for it in stores}
+        services = {it.name: Service(it) for it in stores if isinstance(it, Skein) and "http" in options.clients}
+        observers = {it.name: Observer(it, commands, services.get(it.name)) for it in stores}
         pool = ThreadPoolExecutor()
         runs = [pool.submit(phases.run, it, options.phases) for it in observers.values()]
         problems = [problem for it in runs if (problem := it.result())]
@@ -49,6 +51,8 @@ def main() -> None:
         check(not problems, "\n  ".join(["the clients did not survive:", *problems]))
         if "skein" in observers and set(commands) & set(clients.OWN):
             passed("Skein's own clients lose nothing")
+        if services:
+            passed("the manual's programs end with the right config")
         if len(observers) == 2 and set(commands) - set(clients.OWN):
             passed("no other client fares worse than on etcd")
 

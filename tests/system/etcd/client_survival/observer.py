@@ -11,6 +11,7 @@ import clients
 from harness.checks import TIMEOUT_SECONDS, check
 from harness.hosts import Process
 from harness.traffic import Traffic
+from service import Service
 from stores import Store
 
 WATCHED = {"event": "/app/config/feed", "quiet-event": "/app/quiet"}
@@ -49,8 +50,8 @@ class Write(NamedTuple):
 class Observer:
     """A loss is charged to the `fault` during which it is noticed."""
 
-    def __init__(self, store: Store, commands: dict[str, list[object]]) -> None:
-        self.store, self.commands = store, commands
+    def __init__(self, store: Store, commands: dict[str, list[object]], service: Service | None) -> None:
+        self.store, self.commands, self.service = store, commands, service
         self.fault = Fault("start", 0)
         self.losses: list[Loss] = []
         self.writes: dict[str, Write] = {}
@@ -66,6 +67,8 @@ class Observer:
         store, values = self.store, itertools.count(1)
         for key in WATCHED.values():
             store.ask("put", key, 0)
+        if self.service:
+            self.service.start()
 
         def feed() -> None:
             store.etcdctl(random.choice(store.servers), "put", WATCHED["event"], next(values), seconds=1)
@@ -78,8 +81,13 @@ class Observer:
     def note(self, kind: str, worker: str, amount: int = 1, detail: str = "") -> None:
         self.losses.append(Loss(kind, worker, self.fault, amount, detail))
 
+    def change_service_config(self) -> None:
+        if self.service:
+            self.service.change_config()
+
     def wait_for_recovery(self, seconds: float = RECOVERY_SECONDS) -> None:
         """Waits until every job works. One that does not has stalled, and delays no later phase."""
+        self.change_service_config()
         self._read_output()
         rows = {name: self.store.read(key)[key] for name, key in WATCHED.items()}
         latest = {name: row["version"] for name, row in rows.items()}
@@ -101,6 +109,8 @@ class Observer:
 
     def finish(self) -> None:
         self._feed.stop()
+        if self.service:
+            self.service.finish()
         for process in self._lines_read:
             process.kill()
         for job, fault in self._stalled.items():

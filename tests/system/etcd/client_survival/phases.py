@@ -61,6 +61,7 @@ def isolate(observer: Observer) -> None:
                 server.host.ip(f"route add blackhole {peer.ip}")
             time.sleep(ISOLATION_SECONDS)
             store.wait_until_healthy(without=server)
+            observer.change_service_config()
         server.host.ip("route flush type blackhole")
 
 
@@ -112,6 +113,7 @@ def _take_down(observer: Observer, server: Node, how: signal.Signals) -> None:
     server.stop(how)
     time.sleep(DOWN_SECONDS)
     observer.store.wait_until_healthy(without=server)
+    observer.change_service_config()
     server.start()
 
 
