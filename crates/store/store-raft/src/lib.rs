@@ -36,7 +36,7 @@ mod wire;
 
 pub use backup::archive::{
     ArchiveInfo, ArchivePosition, ArchiveReadError, PendingArchive, copy_with_attachment,
-    read_archive, verify_archive,
+    read_archive, read_archived_values, verify_archive,
 };
 pub use backup::recover::{RecoverError, SurvivingState, UncommittedEntry};
 pub use backup::restore::{
@@ -55,6 +55,7 @@ pub use read_index::{READERS_MAX, ReadError};
 pub use receipts::{NOTE_BYTES_MAX, Receipt};
 pub use recovery::{Recovery, RecoverySource};
 pub use reversion::{DIVERGED_PREFIX, SuspectedLoss};
+pub use snapshot::SelectedValues;
 pub use state_machine::uncompacted::Uncompacted;
 pub use status::counters::{Counters, SyncTimes};
 pub use status::integrity::Integrity;

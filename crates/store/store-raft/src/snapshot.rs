@@ -14,10 +14,11 @@ use store_api::skeinpb as pb;
 use store_disk::{SealedSnapshot, Snapshot, SnapshotStore, SnapshotWriter};
 use store_mvcc::Image;
 
+pub use self::records::SelectedValues;
 use self::records::corrupt;
 pub(crate) use self::records::{
-    Values, image_meta_from_pb, image_meta_to_pb, read_records, record_bytes, write_receipts,
-    write_records,
+    Values, image_meta_from_pb, image_meta_to_pb, read_records, read_selected, record_bytes,
+    write_receipts, write_records,
 };
 pub(crate) use self::transfer::{Checksum, chunks, receive};
 use crate::receipts::Receipts;

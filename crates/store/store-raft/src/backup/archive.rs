@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::convert;
-use crate::snapshot::{self, Values};
+use crate::snapshot::{self, SelectedValues, Values};
 use crate::store::Store;
 
 /// The size of each streamed chunk.
@@ -121,6 +121,21 @@ pub fn read_archive(path: &Path) -> Result<(ArchiveInfo, Image), ArchiveReadErro
 /// Those of [`read_archive`].
 pub fn verify_archive(path: &Path) -> Result<(ArchiveInfo, Outline), ArchiveReadError> {
     read(path, Values::Abridged).map(|(info, image)| (info, Outline(image)))
+}
+
+/// Reads the current values without a lease whose keys `select` accepts. It verifies the archive's
+/// checksums, and needs memory only for those values. Blocks.
+///
+/// # Errors
+/// Those of [`read_archive`].
+pub fn read_archived_values(
+    path: &Path,
+    select: impl FnMut(&[u8]) -> bool,
+) -> Result<SelectedValues, ArchiveReadError> {
+    let archive = Archive::open(path)?;
+    // This refuses a newer version.
+    ArchiveInfo::of(&archive)?;
+    Ok(snapshot::read_selected(archive.snapshot().blocks(), select).map_err(corrupt)?)
 }
 
 fn read(path: &Path, values: Values<'_>) -> Result<(ArchiveInfo, Image), ArchiveReadError> {
@@ -331,7 +346,7 @@ impl Write for ChunkWriter {
 
 #[cfg(test)]
 mod tests {
-    use store_mvcc::{Command, Machine, Proposal, PutOp};
+    use store_mvcc::{Command, DeleteOp, GrantOp, KeyRange, Machine, Proposal, PutOp};
 
     use super::*;
 
@@ -376,6 +391,51 @@ mod tests {
         let (verified, outline) = verify_archive(&path).unwrap();
         assert_eq!((verified, outline.hash()), (info, image.hash(i64::MAX)));
         assert!(outline.0.resident_bytes() < image.resident_bytes() / 100);
+    }
+
+    #[test]
+    fn selected_values_are_the_current_ones_without_a_lease() {
+        let put = |key, value| Command::Put(PutOp::new(key, value));
+        let mut machine = Machine::new();
+        for command in [
+            put("a/compacted", "1"),
+            put("a/changed", "1"),
+            put("a/deleted", "1"),
+            put("a/leased", "1"),
+            put("b", "1"),
+            Command::Compact { revision: 6 },
+            put("a/changed", "2"),
+            put("a/changed", "3"),
+            Command::Delete(DeleteOp::new(KeyRange::key("a/deleted"))),
+            Command::Grant(GrantOp {
+                id: 7,
+                ttl: 60,
+                age_ms: 0,
+            }),
+            Command::Put(PutOp {
+                lease: 7,
+                ..PutOp::new("a/leased", "2")
+            }),
+        ] {
+            machine.apply(&Proposal::new(command)).result.unwrap();
+        }
+        let archive = PendingArchive::new(machine.image(), 3, None, NodeId(9), UNIX_EPOCH);
+        let mut written = archive.write(Vec::new()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a");
+        let read = |bytes: &[u8]| {
+            std::fs::write(&path, bytes).unwrap();
+            read_archived_values(&path, |key| key.starts_with(b"a/"))
+        };
+        let selected = read(&written).unwrap();
+        assert_eq!(selected.revision, archive.revision());
+        assert_eq!(
+            Vec::from_iter(selected.values),
+            [("a/changed", "3"), ("a/compacted", "1")].map(|(k, v)| (k.into(), v.into()))
+        );
+        let middle = written.len() / 2;
+        written[middle] ^= 1;
+        read(&written).unwrap_err();
     }
 
     #[tokio::test]

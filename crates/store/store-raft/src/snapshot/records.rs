@@ -4,6 +4,7 @@
 //! check's digest. During an import, a row with its position and the records of its copy follow.
 //! Then comes the key history. The receipts come last, and are left out of archives.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{self, Write};
 
@@ -170,13 +171,7 @@ pub(crate) fn read_records(
     blocks: impl Iterator<Item = io::Result<Bytes>>,
     values: Values<'_>,
 ) -> io::Result<(Image, Receipts)> {
-    let mut records = Records {
-        blocks,
-        values,
-        buffer: BytesMut::new(),
-        receipts: Receipts::default(),
-        key_history: KeyHistory::default(),
-    };
+    let mut records = Records::new(blocks, values);
     let (builder, import) = read_image(&mut records)?;
     let mut image = builder.finish().map_err(corrupt)?;
     if let Some(meta) = import {
@@ -189,6 +184,43 @@ pub(crate) fn read_records(
         image.with_key_history(records.key_history),
         records.receipts,
     ))
+}
+
+/// Some of the current values in a snapshot.
+#[derive(Debug)]
+pub struct SelectedValues {
+    /// The snapshot's revision.
+    pub revision: i64,
+    /// The values, by key.
+    pub values: BTreeMap<Bytes, Bytes>,
+}
+
+/// Decodes the current values without a lease whose keys `select` accepts, and keeps nothing else.
+pub(crate) fn read_selected(
+    blocks: impl Iterator<Item = io::Result<Bytes>>,
+    mut select: impl FnMut(&[u8]) -> bool,
+) -> io::Result<SelectedValues> {
+    let mut records = Records::new(blocks, Values::Copied);
+    let Some(Kind::Image(pb::ImageMeta { revision, .. })) = records.next()? else {
+        return Err(corrupt("the first record is not the image metadata"));
+    };
+    let mut values = BTreeMap::new();
+    while let Some(record) = records.next_record()? {
+        let Some(Kind::Row(row)) = record.kind else {
+            continue;
+        };
+        if meta_from_row(&row).map_err(corrupt)?.is_some() {
+            break;
+        }
+        // The versions of a key are in write order.
+        let kv = records.values.load(row)?;
+        if kv.is_tombstone() || kv.lease != 0 {
+            values.remove(kv.key());
+        } else if select(kv.key()) {
+            values.insert(Bytes::copy_from_slice(kv.key()), kv.shared_value());
+        }
+    }
+    Ok(SelectedValues { revision, values })
 }
 
 /// Reads one image, up to the end or to the position of an import.
@@ -235,7 +267,17 @@ struct Records<'a, B> {
     key_history: KeyHistory,
 }
 
-impl<B: Iterator<Item = io::Result<Bytes>>> Records<'_, B> {
+impl<'a, B: Iterator<Item = io::Result<Bytes>>> Records<'a, B> {
+    fn new(blocks: B, values: Values<'a>) -> Self {
+        Self {
+            blocks,
+            values,
+            buffer: BytesMut::new(),
+            receipts: Receipts::default(),
+            key_history: KeyHistory::default(),
+        }
+    }
+
     /// The next record of an image. Receipts and the key history are collected on the way.
     fn next(&mut self) -> io::Result<Option<Kind>> {
         while let Some(record) = self.next_record()? {
