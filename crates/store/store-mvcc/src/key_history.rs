@@ -20,7 +20,7 @@ use crate::key_policy::KeyPolicy;
 use crate::key_range::KeyRange;
 use crate::stored::SharedKeyValue;
 
-/// The memory accounted to a version besides its key, value and author.
+/// The memory accounted to a version besides its key, value, author and message.
 const VERSION_OVERHEAD: usize = 160;
 
 /// One key's versions, oldest first. There are at least two.
@@ -58,6 +58,8 @@ pub struct KeyVersion {
     pub since: Moment,
     /// Who made the change, if known.
     pub author: Option<Arc<str>>,
+    /// The reason that the author gave.
+    pub message: Option<Arc<str>>,
     /// The state.
     pub content: Content,
 }
@@ -104,7 +106,9 @@ impl KeyVersion {
 
     fn bytes(&self, key: &[u8]) -> u64 {
         let value = self.content.value().map_or(0, Bytes::len);
-        (VERSION_OVERHEAD + key.len() + value + self.author.as_deref().map_or(0, str::len)) as u64
+        let [author, message] =
+            [&self.author, &self.message].map(|text| text.as_deref().map_or(0, str::len));
+        (VERSION_OVERHEAD + key.len() + value + author + message) as u64
     }
 
     /// Returns the bytes that this frees.
@@ -143,7 +147,8 @@ impl KeyHistory {
         self.bytes
     }
 
-    pub(crate) fn scope_of(&self, key: &[u8]) -> Option<&HistoryScope> {
+    /// The scope that records `key`.
+    pub fn scope_of(&self, key: &[u8]) -> Option<&HistoryScope> {
         self.scopes
             .iter()
             .rfind(|scope| key.starts_with(&scope.prefix))
@@ -193,7 +198,13 @@ impl KeyHistory {
     }
 
     /// Records an event, if its key is in a scope.
-    pub(crate) fn record(&mut self, event: &KeyEvent, since: Moment, author: Option<&Arc<str>>) {
+    pub(crate) fn record(
+        &mut self,
+        event: &KeyEvent,
+        since: Moment,
+        author: Option<&Arc<str>>,
+        message: Option<&Arc<str>>,
+    ) {
         let key = event.kv.key();
         let Some(limit) = self.scope_of(key).map(|scope| scope.versions) else {
             return;
@@ -203,12 +214,15 @@ impl KeyHistory {
         if !is_application_key(key) || previous.is_none() && content.value().is_none() {
             return;
         }
-        let mut numbered = |since, author, content| {
+        let mut numbered = |since: Moment, author, content| {
             self.last_number += 1;
             let version = KeyVersion {
                 number: self.last_number,
                 since,
                 author,
+                message: message
+                    .filter(|_| since.revision == event.kv.mod_revision)
+                    .cloned(),
                 content,
             };
             self.bytes += version.bytes(key);

@@ -279,14 +279,24 @@ impl Run {
             for target in [
                 RestoreTarget::Revision(revision as i64),
                 RestoreTarget::Time(10 * revision as u64),
+                RestoreTarget::Time(10 * revision as u64 + 5),
             ] {
-                if let Ok(restored) = image.plan_restore(range, target) {
-                    assert_eq!(
-                        restored.values,
-                        self.difference(range, revision),
-                        "{range:?} {target:?}"
-                    );
-                }
+                let Ok(restored) = image.plan_partial_restore(range, target) else {
+                    continue;
+                };
+                let mut expected = self.difference(range, revision);
+                expected.retain(|key, value| {
+                    let is_forgotten = restored.forgotten_revision.is_some()
+                        && value.is_some()
+                        && !self.states.last().unwrap().contains_key(key)
+                        && !restored.values.contains_key(key);
+                    !is_forgotten && restored.lacking.binary_search(key).is_err()
+                });
+                assert_eq!(restored.values, expected, "{range:?} {target:?}");
+            }
+            if revision as i64 >= image.oldest_restorable(range) {
+                let target = RestoreTarget::Revision(revision as i64);
+                image.plan_restore(range, target).unwrap();
             }
         }
         let changes = image.key_changes(range, i64::MAX, b"", 999);

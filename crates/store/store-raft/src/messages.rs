@@ -57,6 +57,9 @@ pub struct KeysOp {
     pub time_ms: u64,
     #[prost(message, optional, tag = "5")]
     pub unchanged: Option<store_api::keyspb::Unchanged>,
+    /// Ignored below cluster version 0.6.
+    #[prost(string, optional, tag = "10")]
+    pub message: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]

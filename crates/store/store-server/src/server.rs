@@ -276,6 +276,7 @@ impl StoreServer {
             .with(self.watch())
             .with(self.import().into_server())
             .with(self.keys().into_server())
+            .with(self.keys().into_changes_server())
             .with(self.keys().into_preview_server())
             .with(ClusterServer::new(self.cluster()))
             .with(MaintenanceServer::new(maintenance))

@@ -21,6 +21,7 @@ const ROUTINE: &[(&str, &[&str])] = &[
     ("KV", &["Range", "RangeStream"]),
     ("Keys", &["History", "PlanRestore", "Search", "Usage"]),
     ("Previews", &["Check"]),
+    ("KeyChanges", &["History", "PlanRestore"]),
     ("Watch", &["Watch"]),
     (
         "Lease",
@@ -122,6 +123,8 @@ fn of_request(action: &str, request: Bytes, response: Option<&dyn Any>) -> Optio
             store::key_history(name, request)
         }
         ("Previews", "Check") => store::key_history("Commit", request),
+        ("KeyChanges", "Commit") => store::annotated_commit(request),
+        ("KeyChanges", name) => store::key_history(name, request),
         ("Auth", name) => store::accounts(name, request),
         ("Cluster" | "Maintenance" | "Import", name) => store::maintenance(name, request),
         ("Enrollment" | "Identity" | "Fleet" | "Adoption", _) => {

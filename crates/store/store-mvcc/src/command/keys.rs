@@ -1,6 +1,7 @@
 //! What a transaction can carry besides its operations, for the commands on applications' keys.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use model::Version;
@@ -31,6 +32,10 @@ pub enum KeysOp {
 impl KeysOp {
     /// The cluster version that has these operations and key policies.
     pub const SINCE: Version = Version { major: 0, minor: 5 };
+    /// The cluster version that records [`Expectation::message`].
+    pub const MESSAGES_SINCE: Version = Version { major: 0, minor: 6 };
+    /// The length limit of a message. The history accounts it to each key.
+    pub const MESSAGE_BYTES_MAX: usize = 1024;
 }
 
 /// The state that a preview saw. Compares would repeat every key, and could not skip leased ones.
@@ -40,6 +45,8 @@ pub struct Expectation {
     pub mod_revisions: Vec<i64>,
     /// A condition on the other keys.
     pub unchanged: Option<Unchanged>,
+    /// The reason for the change, for the key history.
+    pub message: Option<Arc<str>>,
 }
 
 /// No application key without a lease was written or deleted below `prefix` after `revision`.

@@ -23,6 +23,8 @@ pub struct KeyChange {
     pub at: Moment,
     /// Who changed it, if known.
     pub author: Option<Arc<str>>,
+    /// The reason that the author gave.
+    pub message: Option<Arc<str>>,
     /// What it held before.
     pub before: Content,
     /// What it held afterwards.
@@ -95,6 +97,7 @@ impl Image {
                     key: key.clone(),
                     at: version.since,
                     author: version.author.clone(),
+                    message: version.message.clone(),
                     before: versions[..index]
                         .last()
                         .map_or(Content::Unknown, |it| it.content.clone()),
@@ -125,6 +128,7 @@ impl Image {
                             key: kv.shared_key(),
                             at,
                             author: None,
+                            message: None,
                             before,
                             after,
                         },
@@ -177,7 +181,7 @@ impl Image {
             .map(|kv| successors(Some(kv), |kv| self.predecessor(kv)))
     }
 
-    fn predecessor(&self, kv: &SharedKeyValue) -> Option<&SharedKeyValue> {
+    pub(super) fn predecessor(&self, kv: &SharedKeyValue) -> Option<&SharedKeyValue> {
         self.changes(kv.mod_revision)?
             .events
             .get(kv.sub as usize)?

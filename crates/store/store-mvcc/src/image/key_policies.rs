@@ -100,6 +100,9 @@ impl Image {
         if !self.key_policies.is_empty() || !self.key_history.scopes().is_empty() {
             self.record_events(before.revision, proposal, time_ms);
         }
+        if before.version != self.meta.version && self.cluster_version() < KeysOp::MESSAGES_SINCE {
+            self.key_history.drop_messages();
+        }
         // The cut-over of an import starts from an image without policies.
         if (before.config_revision, before.version)
             != (self.meta.config_revision, self.meta.version)
@@ -121,6 +124,12 @@ impl Image {
             Caller::User { name, .. } => Some(name.as_str().into()),
             Caller::Anonymous | Caller::Internal => None,
         });
+        let message = match proposal.keys.as_deref() {
+            Some(KeysOp::Expect(expected)) if self.cluster_version() >= KeysOp::MESSAGES_SINCE => {
+                expected.message.as_ref()
+            }
+            _ => None,
+        };
         for index in self.position(after + 1)..self.history.len() {
             let changes = &self.history[index];
             let moment = Moment {
@@ -128,7 +137,8 @@ impl Image {
                 time_ms,
             };
             for event in &changes.events {
-                self.key_history.record(event, moment, author.as_ref());
+                self.key_history
+                    .record(event, moment, author.as_ref(), message);
                 let policies = Arc::make_mut(&mut self.key_policies).iter_mut();
                 for policy in policies.filter(|it| it.covers(event.kv.key())) {
                     policy.size += size(&event.kv);

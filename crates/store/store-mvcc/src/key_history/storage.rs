@@ -25,6 +25,22 @@ impl KeyHistory {
         Arc::make_mut(versions).push(Arc::new(version));
     }
 
+    /// Removes the messages, which members of the previous version would not keep.
+    pub(crate) fn drop_messages(&mut self) {
+        for (key, versions) in &self.keys.clone() {
+            if versions.iter().all(|it| it.message.is_none()) {
+                continue;
+            }
+            let mut list = versions.to_vec();
+            for version in list.iter_mut().filter(|it| it.message.is_some()) {
+                let bytes = version.bytes(key);
+                Arc::make_mut(version).message = None;
+                self.bytes -= bytes - version.bytes(key);
+            }
+            self.keys.insert(key.clone(), Arc::new(list));
+        }
+    }
+
     /// The highest number that a version has had.
     pub fn last_number(&self) -> u64 {
         self.last_number

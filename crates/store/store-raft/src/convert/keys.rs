@@ -23,6 +23,9 @@ struct Part {
     /// A version, as the change that made it. `before` is not stored.
     #[prost(message, optional, tag = "3")]
     version: Option<keyspb::Change>,
+    /// The version's message. There is none below cluster version 0.6.
+    #[prost(string, optional, tag = "10")]
+    message: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -82,6 +85,7 @@ pub(crate) fn head_part(history: &KeyHistory) -> Option<Bytes> {
         number: history.last_number(),
         scopes: history.scopes().iter().map(encode).collect(),
         version: None,
+        message: None,
     };
     (!head.scopes.is_empty()).then(|| head.encode_to_vec().into())
 }
@@ -99,6 +103,7 @@ pub(crate) fn version_part(key: &Bytes, version: &KeyVersion) -> Bytes {
         number: version.number,
         scopes: Vec::new(),
         version: Some(change),
+        message: version.message.as_deref().map(str::to_owned),
     }
     .encode_to_vec()
     .into()
@@ -115,6 +120,7 @@ pub(crate) fn load_part(
         number,
         scopes,
         version,
+        message,
     } = Part::decode(part).map_err(|_| unknown)?;
     let decode = |Scope {
                       prefix,
@@ -157,6 +163,7 @@ pub(crate) fn load_part(
             number,
             since,
             author,
+            message: message.map(Into::into),
             content,
         },
     );
@@ -177,6 +184,7 @@ pub(super) fn op_to_pb(op: &KeysOp) -> pb::KeysOp {
                 revision: it.revision,
                 count: it.count,
             }),
+            message: expected.message.as_deref().map(str::to_owned),
             ..encode(Kind::Expect, &Bytes::new(), expected.mod_revisions.clone())
         },
         KeysOp::Erase { key, revisions } => {
@@ -195,6 +203,7 @@ pub(super) fn op_from_pb(op: pb::KeysOp) -> Result<KeysOp, ConvertError> {
         (Ok(Kind::Expect), _) => KeysOp::Expect(Expectation {
             mod_revisions: op.revisions,
             unchanged: op.unchanged.map(unchanged_from_pb),
+            message: op.message.map(Into::into),
         }),
         (Ok(Kind::Erase), &[first, last]) => KeysOp::Erase {
             key: op.key,

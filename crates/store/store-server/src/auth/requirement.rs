@@ -24,11 +24,12 @@ pub(super) enum Requirement {
 }
 
 /// Path prefixes of the methods that authorize each message themselves.
-const AUTHORIZED_PER_MESSAGE: [&str; 10] = [
+const AUTHORIZED_PER_MESSAGE: [&str; 11] = [
     "/etcdserverpb.KV/",
     "/etcdserverpb.Watch/",
     "/etcdserverpb.Lease/LeaseGrant",
     "/etcdserverpb.Lease/LeaseRevoke",
+    "/keyspb.KeyChanges/Commit",
     "/keyspb.Keys/Commit",
     "/skein.change.v1.Changes/Apply",
     "/skein.change.v1.Proposals/Submit",

@@ -9,6 +9,7 @@ mod usage;
 use std::sync::Arc;
 
 use rpc::MessageLimits;
+use store_api::keyspb::key_changes_server::{KeyChanges, KeyChangesServer};
 use store_api::keyspb::keys_server::{Keys, KeysServer};
 use store_api::keyspb::previews_server::{Previews, PreviewsServer};
 use store_api::verdict::Proposed;
@@ -54,6 +55,49 @@ impl KeysService {
         })
     }
 
+    pub(crate) fn into_changes_server(self) -> KeyChangesServer<Self> {
+        KeyChangesServer::new(self).with_limits(MessageLimits {
+            request: PROPOSAL_BYTES_MAX,
+            ..MessageLimits::default()
+        })
+    }
+
+    /// Commits the writes, and returns their revision.
+    async fn write(
+        &self,
+        request: Request<pb::CommitRequest>,
+        message: Option<Arc<str>>,
+    ) -> Result<i64, Status> {
+        let (caller, deadline) = (
+            caller_of(&request),
+            LeaderDeadline::of(request.metadata(), &self.limits),
+        );
+        let (id, call) = (
+            write_id_of(request.metadata())?,
+            request.extensions().clone(),
+        );
+        let write_bytes_max = self.limits.request_bytes;
+        self.writer.wait_for_cluster_version().await;
+        let prepared = self.read(request, move |image, caller, request| {
+            commit::prepare(image, caller, request, write_bytes_max)
+        });
+        let (txn, mut expected) = prepared.await.map_err(|status| match &id {
+            // This call only asks about an earlier attempt.
+            Some(id) if id.cancels => Proposed::Unknown.mark(status),
+            _ => Proposed::No.mark(status),
+        })?;
+        expected.message = message;
+        let mut write = Submission::new(&caller, Command::Txn(txn), deadline);
+        (write.proposal.id, write.proposal.keys) = (id, Some(Box::new(KeysOp::Expect(expected))));
+        write.call = Some(&call);
+        let revision = self
+            .writer
+            .submit_limited(&mut write, TxnLimit::Internal)
+            .await?
+            .revision;
+        Ok(revision)
+    }
+
     /// Runs `read` on a linearizable image, and on a blocking thread.
     async fn read<Q: Send + 'static, R: Send + 'static>(
         &self,
@@ -90,12 +134,57 @@ impl Previews for KeysService {
     }
 }
 
+impl KeyChanges for KeysService {
+    async fn history(
+        &self,
+        request: Request<pb::HistoryRequest>,
+    ) -> Result<Response<pb::AnnotatedHistory>, Status> {
+        let response = self.read(request, history::list_annotated).await?;
+        Ok(held::read(response.messages.len(), response))
+    }
+
+    async fn plan_restore(
+        &self,
+        request: Request<pb::PlanRestoreRequest>,
+    ) -> Result<Response<pb::PartialRestore>, Status> {
+        let response = self.read(request, history::plan_partial_restore).await?;
+        let writes = response.plan.as_ref().map_or(0, |plan| plan.current.len());
+        Ok(held::read(writes + response.missing.len(), response))
+    }
+
+    async fn commit(
+        &self,
+        request: Request<pb::AnnotatedCommit>,
+    ) -> Result<Response<pb::AnnotatedCommitResponse>, Status> {
+        let (metadata, call, pb::AnnotatedCommit { commit, message }) = request.into_parts();
+        if message.len() > KeysOp::MESSAGE_BYTES_MAX {
+            return Err(Proposed::No.mark(Status::invalid_argument(format!(
+                "skein: the message has {} bytes; shorten it to {}",
+                message.len(),
+                KeysOp::MESSAGE_BYTES_MAX
+            ))));
+        }
+        let commit = commit.unwrap_or_default();
+        let keys = Vec::from_iter(commit.writes.iter().map(|it| it.key.clone()));
+        let message = (!message.is_empty()).then(|| message.into());
+        let request = Request::from_parts(metadata, call, commit);
+        let revision = self.write(request, message).await?;
+        let image = self.writer.local_image();
+        let unrecorded = (keys.iter()).filter(|key| image.key_history().scope_of(key).is_none());
+        Ok(Response::new(pb::AnnotatedCommitResponse {
+            revision,
+            needs_upgrade: image.cluster_version() < KeysOp::MESSAGES_SINCE,
+            keys_without_history: unrecorded.count() as u64,
+        }))
+    }
+}
+
 impl Keys for KeysService {
     async fn history(
         &self,
         request: Request<pb::HistoryRequest>,
     ) -> Result<Response<pb::HistoryResponse>, Status> {
-        let response = self.read(request, history::list).await?;
+        let (response, _) = self.read(request, history::list).await?;
         Ok(held::read(response.changes.len(), response))
     }
 
@@ -111,32 +200,7 @@ impl Keys for KeysService {
         &self,
         request: Request<pb::CommitRequest>,
     ) -> Result<Response<pb::CommitResponse>, Status> {
-        let (caller, deadline) = (
-            caller_of(&request),
-            LeaderDeadline::of(request.metadata(), &self.limits),
-        );
-        let (id, call) = (
-            write_id_of(request.metadata())?,
-            request.extensions().clone(),
-        );
-        let write_bytes_max = self.limits.request_bytes;
-        self.writer.wait_for_cluster_version().await;
-        let prepared = self.read(request, move |image, caller, request| {
-            commit::prepare(image, caller, request, write_bytes_max)
-        });
-        let (txn, expected) = prepared.await.map_err(|status| match &id {
-            // This call only asks about an earlier attempt.
-            Some(id) if id.cancels => Proposed::Unknown.mark(status),
-            _ => Proposed::No.mark(status),
-        })?;
-        let mut write = Submission::new(&caller, Command::Txn(txn), deadline);
-        (write.proposal.id, write.proposal.keys) = (id, Some(Box::new(KeysOp::Expect(expected))));
-        write.call = Some(&call);
-        let revision = self
-            .writer
-            .submit_limited(&mut write, TxnLimit::Internal)
-            .await?
-            .revision;
+        let revision = self.write(request, None).await?;
         Ok(Response::new(pb::CommitResponse { revision }))
     }
 

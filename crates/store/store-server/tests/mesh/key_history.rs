@@ -2,6 +2,7 @@
 
 mod access;
 mod limits;
+mod messages;
 mod previews;
 mod restores;
 mod session;

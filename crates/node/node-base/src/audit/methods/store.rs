@@ -79,10 +79,6 @@ pub(super) fn key_history(method: &str, request: Bytes) -> Option<Value> {
             false => json!({ "key": text(selection.key) }),
         }
     };
-    let operation = |write: keyspb::Write| match write.value {
-        Some(_) => json!({ "put": range(&write.key, &[]) }),
-        None => json!({ "delete": range(&write.key, &[]) }),
-    };
     match method {
         "History" => read(request, |it: keyspb::HistoryRequest| selected(it.selection)),
         "PlanRestore" => read(request, |it: keyspb::PlanRestoreRequest| {
@@ -92,16 +88,27 @@ pub(super) fn key_history(method: &str, request: Bytes) -> Option<Value> {
             request,
             |it: keyspb::SearchRequest| json!({ "prefix": text(it.prefix) }),
         ),
-        "Commit" => read(
-            request,
-            |it: keyspb::CommitRequest| json!({ "operations": list(it.writes, operation) }),
-        ),
+        "Commit" => read(request, commit),
         "Erase" => read(
             request,
             |it: keyspb::EraseRequest| json!({ "key": text(it.key), "revision": it.revision }),
         ),
         _ => None,
     }
+}
+
+pub(super) fn annotated_commit(request: Bytes) -> Option<Value> {
+    read(request, |it: keyspb::AnnotatedCommit| {
+        commit(it.commit.unwrap_or_default())
+    })
+}
+
+fn commit(request: keyspb::CommitRequest) -> Value {
+    let operation = |write: keyspb::Write| match write.value {
+        Some(_) => json!({ "put": range(&write.key, &[]) }),
+        None => json!({ "delete": range(&write.key, &[]) }),
+    };
+    json!({ "operations": list(request.writes, operation) })
 }
 
 pub(super) fn accounts(method: &str, request: Bytes) -> Option<Value> {
@@ -176,6 +183,8 @@ pub(super) fn of_response(response: &dyn Any) -> Option<Value> {
     if let Some(it) = response.downcast_ref::<pb::DeleteRangeResponse>() {
         Some(json!({ "deleted": it.deleted }))
     } else if let Some(it) = response.downcast_ref::<keyspb::CommitResponse>() {
+        Some(json!({ "revision": it.revision }))
+    } else if let Some(it) = response.downcast_ref::<keyspb::AnnotatedCommitResponse>() {
         Some(json!({ "revision": it.revision }))
     } else if let Some(it) = response.downcast_ref::<pb::LeaseGrantResponse>() {
         Some(json!({ "lease": lease(it.id) }))

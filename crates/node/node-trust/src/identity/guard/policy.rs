@@ -45,6 +45,7 @@ const VIEWER_METHODS: Methods = &[
         &["History", "PlanRestore", "Search", "Usage"],
     ),
     ("keyspb.Previews", &["Check"]),
+    ("keyspb.KeyChanges", &["History", "PlanRestore"]),
     (MESH, &["Explain", "Graph"]),
     (VIEWS, &["Query"]),
     (
@@ -209,6 +210,8 @@ mod tests {
             ("/v3/kv/put", "tfsa"),
             ("/keyspb.Keys/History", "tfsav"),
             ("/keyspb.Keys/Commit", "tfsa"),
+            ("/keyspb.KeyChanges/PlanRestore", "tfsav"),
+            ("/keyspb.KeyChanges/Commit", "tfsa"),
             ("/keyspb.Previews/Check", "tfsav"),
             ("/etcdserverpb.Lease/LeaseKeepAlive", "tfsa"),
             ("/etcdserverpb.Maintenance/Snapshot", "tfsa"),

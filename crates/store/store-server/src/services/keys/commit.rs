@@ -52,6 +52,7 @@ pub(super) fn prepare(
     let expected = Expectation {
         mod_revisions: request.writes.iter().map(|it| it.mod_revision).collect(),
         unchanged: request.unchanged.clone().map(convert::unchanged_from_pb),
+        message: None,
     };
     Ok((txn, expected))
 }

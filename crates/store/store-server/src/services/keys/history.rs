@@ -3,7 +3,9 @@
 use prost::Message;
 use store_api::keyspb::plan_restore_request::Target;
 use store_api::{errors, keyspb as pb};
-use store_mvcc::{Caller, Content, Image, KeyPolicy, KeyRange, RestoreTarget};
+use store_mvcc::{
+    Caller, Content, Image, KeyPolicy, KeyRange, RestoreError, RestoreTarget, Restored,
+};
 use store_raft::convert::content_to_pb;
 use tonic::Status;
 
@@ -15,11 +17,12 @@ const PAGE_BYTES: usize = 2 << 20;
 /// A plan shows this much of the values that it would replace.
 const PREVIEW_BYTES_MAX: usize = 8 << 20;
 
+/// Returns a page, and the message of each of its changes.
 pub(super) fn list(
     image: &Image,
     caller: &Caller,
     request: &pb::HistoryRequest,
-) -> Result<pb::HistoryResponse, Status> {
+) -> Result<(pb::HistoryResponse, Vec<String>), Status> {
     let selection = request.selection.clone().unwrap_or_default();
     let range = readable_range(image, caller, &selection)?;
     let limit = match request.limit as usize {
@@ -33,11 +36,12 @@ pub(super) fn list(
     let mut found = image
         .key_changes(&range, last_revision, &request.last_key, limit + 1)
         .into_iter();
-    let (mut changes, mut bytes) = (Vec::new(), 0);
+    let (mut changes, mut messages, mut bytes) = (Vec::new(), Vec::new(), 0);
     while changes.len() < limit
         && bytes < PAGE_BYTES
         && let Some(change) = found.next()
     {
+        let message = change.message.as_deref().unwrap_or_default().to_owned();
         let change = pb::Change {
             key: change.key,
             revision: change.at.revision,
@@ -46,18 +50,35 @@ pub(super) fn list(
             before: Some(content_to_pb(&change.before)),
             after: Some(content_to_pb(&change.after)),
         };
-        bytes += change.encoded_len();
+        bytes += change.encoded_len() + message.len();
+        messages.push(message);
         changes.push(change);
     }
-    Ok(pb::HistoryResponse {
+    let page = pb::HistoryResponse {
         revision: image.revision(),
         changes,
         more: found.next().is_some(),
-        oldest_revision: image.oldest_restorable(&range),
+        oldest_revision: image.oldest_known(&range),
         oldest_time_ms: image.key_history().start(&range).map_or(0, |it| it.time_ms),
         policy: KeyPolicy::for_history(image.key_policies(), &selection.key)
             .map(KeyPolicy::name)
             .unwrap_or_default(),
+    };
+    Ok((page, messages))
+}
+
+pub(super) fn list_annotated(
+    image: &Image,
+    caller: &Caller,
+    request: &pb::HistoryRequest,
+) -> Result<pb::AnnotatedHistory, Status> {
+    let (history, messages) = list(image, caller, request)?;
+    let selection = request.selection.clone().unwrap_or_default();
+    let range = readable_range(image, caller, &selection)?;
+    Ok(pb::AnnotatedHistory {
+        history: Some(history),
+        messages,
+        restorable_revision: image.oldest_restorable(&range),
     })
 }
 
@@ -68,14 +89,51 @@ pub(super) fn plan_restore(
 ) -> Result<pb::PlanRestoreResponse, Status> {
     let selection = request.selection.clone().unwrap_or_default();
     let range = readable_range(image, caller, &selection)?;
-    let target = match request.target {
-        Some(Target::Revision(revision)) => RestoreTarget::Revision(revision),
-        Some(Target::TimeMs(time_ms)) => RestoreTarget::Time(time_ms),
-        None => return Err(Status::invalid_argument("skein: give a revision or a time")),
-    };
-    let restored = image.plan_restore(&range, target);
-    let restored =
-        restored.map_err(|error| Status::failed_precondition(format!("skein: {error}")))?;
+    let restored = image.plan_restore(&range, target(request)?);
+    let restored = restored.map_err(|error| unknown_state(&error))?;
+    plan_writes(image, selection, restored)
+}
+
+pub(super) fn plan_partial_restore(
+    image: &Image,
+    caller: &Caller,
+    request: &pb::PlanRestoreRequest,
+) -> Result<pb::PartialRestore, Status> {
+    let selection = request.selection.clone().unwrap_or_default();
+    let range = readable_range(image, caller, &selection)?;
+    let restored = image.plan_partial_restore(&range, target(request)?);
+    let restored = restored.map_err(|error| unknown_state(&error))?;
+    let mut bytes = 0;
+    let missing = (restored.lacking.iter().take(PAGE_CHANGES_MAX)).take_while(|key| {
+        bytes += key.len();
+        bytes <= PAGE_BYTES
+    });
+    Ok(pb::PartialRestore {
+        missing: missing.cloned().collect(),
+        missing_count: restored.lacking.len() as u64,
+        forgotten_revision: restored.forgotten_revision.unwrap_or(0),
+        restorable_revision: image.oldest_restorable(&range),
+        plan: Some(plan_writes(image, selection, restored)?),
+    })
+}
+
+fn target(request: &pb::PlanRestoreRequest) -> Result<RestoreTarget, Status> {
+    match request.target {
+        Some(Target::Revision(revision)) => Ok(RestoreTarget::Revision(revision)),
+        Some(Target::TimeMs(time_ms)) => Ok(RestoreTarget::Time(time_ms)),
+        None => Err(Status::invalid_argument("skein: give a revision or a time")),
+    }
+}
+
+fn unknown_state(error: &RestoreError) -> Status {
+    Status::failed_precondition(format!("skein: {error}"))
+}
+
+fn plan_writes(
+    image: &Image,
+    selection: pb::Selection,
+    restored: Restored,
+) -> Result<pb::PlanRestoreResponse, Status> {
     let mut plan = pb::PlanRestoreResponse {
         target_revision: restored.revision,
         ..Default::default()
@@ -102,10 +160,11 @@ pub(super) fn plan_restore(
         });
     }
     check_limits(&writes)?;
-    let unchanged = selection.prefix.then(|| pb::Unchanged {
+    // A skipped key is usually a busy one, and its next write must not fail the commit.
+    let unchanged = (selection.prefix && restored.lacking.is_empty()).then(|| pb::Unchanged {
+        count: (image.unleased(&KeyRange::prefix(selection.key.clone()))).count() as u64,
         prefix: selection.key,
         revision: image.revision(),
-        count: image.unleased(&range).count() as u64,
     });
     plan.commit = Some(pb::CommitRequest { writes, unchanged });
     Ok(plan)

@@ -1,4 +1,4 @@
-//! Restores bring back a whole prefix in one revision, or write nothing.
+//! Restores bring back a whole prefix in one revision, or write nothing, unless keys may be skipped.
 
 use std::time::Duration;
 
@@ -156,5 +156,76 @@ fn without_a_policy_a_restore_reaches_back_to_the_compaction() {
             "goes back only to",
         );
         assert_eq!(session.usage().await.key_history_bytes, 0);
+    });
+}
+
+#[test]
+fn a_partial_restore_skips_a_busy_key_although_it_keeps_changing() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let (node, session) = (mesh.node(0), Session::anonymous(mesh.node(0)));
+        session.keep("shop/", 2).await;
+        session.put("shop/busy", "0").await;
+        let target = Target::Revision(session.put("shop/db", "1").await);
+        session.delete_prefix("shop/db").await;
+        let mut revisions = Vec::new();
+        for value in ["1", "2", "3", "4"] {
+            revisions.push(session.put("shop/busy", value).await);
+        }
+        let history = session.annotated_history("shop/").await.unwrap();
+        assert_eq!(history.restorable_revision, 1, "nothing is compacted");
+        session.compact().await;
+
+        let history = session.annotated_history("shop/").await.unwrap();
+        assert_eq!(history.restorable_revision, revisions[1]);
+        let plan = async |revision| session.plan("shop/", Target::Revision(revision)).await;
+        plan(revisions[1]).await.unwrap();
+        let refused = plan(revisions[1] - 1).await;
+        assert_fails(refused, Code::FailedPrecondition, "--skip-missing");
+
+        let partial = session.plan_partly("shop/", target).await.unwrap();
+        assert_eq!(partial.missing, ["shop/busy"]);
+        assert_eq!((partial.missing_count, partial.forgotten_revision), (1, 0));
+        let commit = partial.plan.unwrap().commit.unwrap();
+        session.put("shop/busy", "5").await;
+        session.commit(commit.clone()).await.unwrap();
+        assert_eq!(node.value("shop/db").unwrap(), "1");
+        assert_eq!(node.value("shop/busy").unwrap(), "5");
+        let again = session.commit(commit).await;
+        assert_fails(again, Code::FailedPrecondition, "`shop/db`");
+    });
+}
+
+#[test]
+fn a_time_uses_the_stored_revisions_only_where_they_leave_no_doubt() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let session = Session::anonymous(mesh.node(0));
+        session.keep("shop/", 2).await;
+        let writes = [("busy", "1"), ("busy", "2"), ("db", "1"), ("db", "2")];
+        let later = ["3", "4", "5", "6"].map(|value| ("busy", value));
+        for (key, value) in writes.into_iter().chain(later) {
+            session.put(&format!("shop/{key}"), value).await;
+            session.put("elsewhere", value).await;
+            sleep(Duration::from_secs(2)).await;
+        }
+        let changes = session.history("shop/db").await.unwrap().changes;
+        let (second, first) = (changes[0].time_ms, changes[1].time_ms);
+        let values = async |time_ms| {
+            let plan = session.plan("shop/", Target::TimeMs(time_ms)).await?;
+            let writes = plan.commit.unwrap().writes.into_iter();
+            Ok(Vec::from_iter(writes.map(|it| it.value.unwrap())))
+        };
+        assert_eq!(values(first + 1_000).await.unwrap(), ["2", "1"]);
+        assert_eq!(values(second).await.unwrap(), ["2"]);
+        // The time of the value 3 was dropped.
+        let doubtful = values(second + 1_000).await;
+        assert_fails(doubtful, Code::FailedPrecondition, "`shop/busy`");
+        session.compact().await;
+        assert_fails(
+            values(second).await,
+            Code::FailedPrecondition,
+            "`shop/busy`",
+        );
     });
 }

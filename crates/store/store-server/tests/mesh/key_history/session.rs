@@ -11,12 +11,14 @@ use store_api::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest,
 };
 use store_api::keyspb::content::State;
+use store_api::keyspb::key_changes_client::KeyChangesClient;
 use store_api::keyspb::keys_client::KeysClient;
 use store_api::keyspb::plan_restore_request::Target;
 use store_api::keyspb::previews_client::PreviewsClient;
 use store_api::keyspb::{
-    CheckResponse, CommitRequest, EraseRequest, HistoryRequest, HistoryResponse,
-    PlanRestoreRequest, PlanRestoreResponse, Selection, UsageRequest, UsageResponse,
+    AnnotatedCommit, AnnotatedCommitResponse, AnnotatedHistory, CheckResponse, CommitRequest,
+    EraseRequest, HistoryRequest, HistoryResponse, PartialRestore, PlanRestoreRequest,
+    PlanRestoreResponse, Selection, UsageRequest, UsageResponse, Write,
 };
 use store_client::prefix_end;
 use tonic::transport::Channel;
@@ -152,6 +154,47 @@ impl Session {
         self.commit(plan.commit.unwrap()).await
     }
 
+    pub(super) async fn plan_partly(
+        &self,
+        key: &str,
+        target: Target,
+    ) -> Result<PartialRestore, Status> {
+        let request = self.request(PlanRestoreRequest {
+            selection: Some(select(key)),
+            target: Some(target),
+        });
+        Ok(self.changes().plan_restore(request).await?.into_inner())
+    }
+
+    pub(super) async fn annotated_history(&self, key: &str) -> Result<AnnotatedHistory, Status> {
+        let request = self.request(HistoryRequest {
+            selection: Some(select(key)),
+            ..Default::default()
+        });
+        Ok(self.changes().history(request).await?.into_inner())
+    }
+
+    /// Creates `keys` in one commit with a message.
+    pub(super) async fn create(
+        &self,
+        keys: &[&str],
+        message: &str,
+    ) -> Result<AnnotatedCommitResponse, Status> {
+        let write = |key: &&str| Write {
+            key: (*key).to_owned().into(),
+            value: Some("1".into()),
+            mod_revision: 0,
+        };
+        let request = self.request(AnnotatedCommit {
+            commit: Some(CommitRequest {
+                writes: keys.iter().map(write).collect(),
+                unchanged: None,
+            }),
+            message: message.to_owned(),
+        });
+        Ok(self.changes().commit(request).await?.into_inner())
+    }
+
     pub(super) async fn erase(&self, request: EraseRequest) -> Result<Vec<i64>, Status> {
         Ok(self
             .keys()
@@ -171,6 +214,10 @@ impl Session {
 
     fn kv(&self) -> KvClient<Channel> {
         KvClient::new(self.channel.clone())
+    }
+
+    fn changes(&self) -> KeyChangesClient<Channel> {
+        KeyChangesClient::new(self.channel.clone())
     }
 
     fn keys(&self) -> KeysClient<Channel> {
