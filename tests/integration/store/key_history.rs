@@ -85,8 +85,9 @@ fn history_outlasts_compaction_a_restart_and_a_restored_backup() {
     write(&mesh, "put shop/a 1");
     let complete = write(&mesh, "put shop/b 2");
     write(&mesh, "del shop/ --prefix");
-    write(&mesh, "put shop/c 3");
+    pipe(&mesh, "kv apply -f - --prefix shop/ -m why", "c: 3").ok();
     let history = report(&mesh, "kv history shop/");
+    assert_eq!(history["changes"][0]["message"], "why");
     assert_eq!(
         column(&history, "/before/value"),
         json!([null, "1", "2", null, null])
@@ -127,6 +128,9 @@ fn changes_are_previewed_checked_and_undone() {
     formats(&mesh);
     refused_previews(&mesh);
     a_lock_in_a_full_prefix(&mesh);
+    a_busy_key(&mesh);
+    a_prefix_without_its_slash(&mesh);
+    messages(&mesh);
     the_largest_change(&mesh);
 }
 
@@ -156,6 +160,7 @@ fn restore_from_a_backup(mesh: &Mesh) {
     write(mesh, "del saved/ --prefix");
     write(mesh, "put saved/new/b 2");
     assert_stderr(restore("saved/new/"), 3, "has no key");
+    assert_stderr(restore("saved"), 3, "did you mean `saved/`?");
     restore("saved/a").ok();
     assert_eq!(stored(mesh, "saved/"), "a=1 new/b=2");
     restore("saved/").ok();
@@ -289,6 +294,68 @@ fn a_lock_in_a_full_prefix(mesh: &Mesh) {
         let lock = run(mesh, &format!("lock full/job {flag} -- true"));
         assert_stderr(lock, 3, "KeyPolicy/full limits `full/`");
     }
+}
+
+fn a_busy_key(mesh: &Mesh) {
+    mesh.apply("{kind: KeyPolicy, name: busy, prefix: busy/, history: {versions: 1}}");
+    write(mesh, "put busy/run 0");
+    let good = write(mesh, "put busy/db 1");
+    write(mesh, "del busy/db");
+    let runs = [1, 2, 3].map(|run| write(mesh, &format!("put busy/run {run}")));
+    compact(mesh);
+    let text = run(mesh, "kv history busy/").ok().stdout;
+    let reach = format!("goes back to revision {},", runs[1]);
+    assert!(
+        text.contains(&reach) && text.contains("--skip-missing"),
+        "{text}"
+    );
+
+    let restore = format!("kv restore busy/ --to {good} --yes -m oops");
+    let error = run(mesh, &restore).exits(3).stderr;
+    assert!(error.contains("lacks `busy/run`"), "{error}");
+    assert_eq!(stored(mesh, "busy/"), "run=3");
+    // The command is complete: it names the mesh, too.
+    let (_, command) = error.split_once("run: skein ").expect("a command");
+    let text = skein(&words(command)).ok().stdout;
+    assert!(text.contains("skip busy/run"), "{text}");
+    assert_eq!(stored(mesh, "busy/"), "db=1 run=3");
+    assert_eq!(
+        report(mesh, "kv history busy/")["changes"][0]["message"],
+        "oops"
+    );
+    let only_missing = format!("kv restore busy/run --to {good} --yes --skip-missing");
+    assert_stderr(run(mesh, &only_missing), 3, "lacks `busy/run`");
+
+    let (_, command) = text.split_once("to undo: skein ").expect("a command");
+    skein(&words(&format!("{command} --yes"))).ok();
+    assert_eq!(stored(mesh, "busy/"), "run=3");
+}
+
+fn a_prefix_without_its_slash(mesh: &Mesh) {
+    let first = write(mesh, "put slash/db/host 1");
+    write(mesh, "del slash/db/host");
+    let restore = format!("kv restore slash/db --to {first} --yes");
+    for line in ["kv history slash/db", &restore] {
+        assert_stderr(run(mesh, line), 2, "did you mean `slash/db/`?");
+    }
+    assert_stderr(run(mesh, "kv erase slash/db --yes"), 4, "below `slash/db/`");
+    run(mesh, "kv history slash/d").ok();
+    write(mesh, "put slash/db 1");
+    run(mesh, &restore).ok();
+    run(mesh, "kv history slash/db").ok();
+    assert_eq!(stored(mesh, "slash/"), "");
+}
+
+fn messages(mesh: &Mesh) {
+    let apply = |prefix: &str, message: &str| {
+        let line = ["kv", "apply", "-f", "-", "--prefix", prefix, "-m", message];
+        mesh.skein_with_input(&line, b"noted: 1")
+    };
+    assert_stderr(apply("busy/", &"x".repeat(1025)), 2, "1024");
+    assert_stderr(apply("plain/", "why"), 0, "not recorded for 1 of the keys");
+    assert_eq!(apply("busy/", "a\n\x1b[2Jb").ok().stderr, "");
+    let text = run(mesh, "kv history busy/noted").ok().stdout;
+    assert!(text.contains(": a\\n\\x1b[2Jb\n"), "{text}");
 }
 
 fn the_largest_change(mesh: &Mesh) {

@@ -5,6 +5,7 @@ pub mod enrollment;
 pub mod history;
 pub mod identity;
 pub mod keys;
+pub mod mesh;
 pub mod options;
 pub mod outage;
 pub mod queue;

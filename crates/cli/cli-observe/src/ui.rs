@@ -117,7 +117,7 @@ impl MeshCommand for Ui {
 /// Fetches a view's JSON from the first server that responds.
 async fn query(session: &Session, query: ViewQuery, can_edit: bool) -> Result<Bytes, ClientError> {
     if query.view == routes::KEYS {
-        return Box::pin(keys::view(session.store(), query.parameters, can_edit)).await;
+        return Box::pin(keys::view(session, query.parameters, can_edit)).await;
     }
     if query.view == routes::STORE {
         return Box::pin(store::view(session)).await;

@@ -168,7 +168,8 @@ export interface CallRow {
 
 // `skein ui` builds the rest, in `cli-observe/src/ui/`.
 export interface Keys extends View {
-  path: KeyName[]; can_edit: boolean; listing?: KeyListing; matches?: KeyListing; key?: Key; history?: KeyHistory;
+  mesh: string; path: KeyName[]; can_edit: boolean;
+  listing?: KeyListing; matches?: KeyListing; key?: Key; history?: KeyHistory;
 }
 export interface KeyName { label: string; text: string | null; base64: string }
 export interface KeyListing { count: number; rows: KeyRow[]; next_base64: string | null }
@@ -189,8 +190,8 @@ export type KeyState = "unknown" | "value" | "absent" | "leased" | "erased" | "o
 export interface KeyChange { name: KeyName; before: KeyState; after: KeyState; diff: string; is_truncated: boolean }
 export interface KeySelection { key_base64: string; prefix: boolean }
 export interface KeyHistory {
-  selection: KeySelection; has_more: boolean; oldest_revision: number; policy: string;
-  changes: (KeyChange & { revision: number; time_ms: number; author: string })[];
+  selection: KeySelection; has_more: boolean; oldest_revision: number; restorable_revision: number; policy: string;
+  changes: (KeyChange & { revision: number; time_ms: number; author: string; message: string })[];
 }
 export interface KeyPreview { id: string; writes: number; deletes: number; changes: KeyChange[]; warning: string | null }
 export interface Store extends View {

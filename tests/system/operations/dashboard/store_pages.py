@@ -182,8 +182,10 @@ class StorePages:
         follow(browser, ".restore")
         browser.expect(".card", "writes 2 keys and deletes 0", HOSTILE)
         self.commit()
-        self.skein("put", "shop/db", "5")
+        self.box.skein("kv", "apply", "-f-", "--prefix=shop/", "-m", HOSTILE, "--context=ann", stdin="db: 5")
         browser.open(f"{self.editor}keys?key=shop/db&history=true")
+        browser.expect(".reason", HOSTILE)
+        browser.expect("#mesh", "ann at ")
         follow(browser, ".restore")
         self.commit()
         assert self.stored() == "[\\r\n2]"

@@ -25,7 +25,11 @@ const PACKAGE_DATA_DIR: &str = "/var/lib/skein";
 const LOCAL_CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The credentials that a command's options select.
-pub struct Identity(pub(super) Arc<identity::Identity>);
+pub struct Identity {
+    pub(super) loaded: Arc<identity::Identity>,
+    /// `None` for a node's own.
+    pub(super) context: Option<ContextName>,
+}
 
 impl Identity {
     /// Loads the identity that the flags, the environment or the current context select, if any.
@@ -111,8 +115,9 @@ impl Identity {
         options: &Options,
     ) -> Result<Self, CommandError> {
         let endpoints = options.endpoints.clone();
-        let loaded = identity::Identity::load(dir, context, endpoints, options.timeout)?;
-        Ok(Self(Arc::new(loaded)))
+        let loaded = identity::Identity::load(dir, context.clone(), endpoints, options.timeout)?;
+        let loaded = Arc::new(loaded);
+        Ok(Self { loaded, context })
     }
 }
 
@@ -171,7 +176,7 @@ impl Deref for Identity {
     type Target = identity::Identity;
 
     fn deref(&self) -> &Self::Target {
-        &self.0
+        &self.loaded
     }
 }
 

@@ -1,11 +1,13 @@
 //! Typed calls of `keyspb.Keys`: the history of applications' keys, and the store's usage.
 
 use store_api::errors;
+use store_api::keyspb::key_changes_client::KeyChangesClient;
 use store_api::keyspb::keys_client::KeysClient;
 use store_api::keyspb::previews_client::PreviewsClient;
 use store_api::keyspb::{
-    CommitRequest, EraseRequest, EraseResponse, HistoryRequest, HistoryResponse,
-    PlanRestoreRequest, PlanRestoreResponse, UsageRequest,
+    AnnotatedCommit, AnnotatedCommitResponse, AnnotatedHistory, CommitRequest, EraseRequest,
+    EraseResponse, HistoryRequest, HistoryResponse, PartialRestore, PlanRestoreRequest,
+    UsageRequest,
 };
 use store_client::{CallChannel, Client, ClientError};
 use tonic::Code;
@@ -27,23 +29,78 @@ pub async fn history(
     Box::pin(store.read(call)).await.map_err(classify)
 }
 
-/// Plans the writes that bring keys back to an earlier state.
+/// Like [`history`], with the messages. A 0.5 server has none, and no `restorable_revision`.
+pub async fn annotated_history(
+    store: &Client,
+    request: &HistoryRequest,
+) -> Result<AnnotatedHistory, ClientError> {
+    let call = |channel: CallChannel| async move {
+        match changes(channel.clone()).history(request.clone()).await {
+            Err(status) if is_unknown_method(status.code(), status.message()) => {
+                Ok(AnnotatedHistory {
+                    history: Some(client(channel).history(request.clone()).await?.into_inner()),
+                    ..Default::default()
+                })
+            }
+            response => Ok(response?.into_inner()),
+        }
+    };
+    Box::pin(store.read(call)).await
+}
+
+/// Plans the writes that bring keys back to an earlier state. A 0.5 server fails if keys are
+/// missing, and with `wants_to_skip` the error explains that.
 pub async fn plan_restore(
     store: &Client,
     request: &PlanRestoreRequest,
-) -> Result<PlanRestoreResponse, CommandError> {
-    let call = |channel| async move {
-        let response = client(channel).plan_restore(request.clone()).await?;
-        Ok(response.into_inner())
+    wants_to_skip: bool,
+) -> Result<PartialRestore, CommandError> {
+    let call = |channel: CallChannel| async move {
+        match changes(channel.clone()).plan_restore(request.clone()).await {
+            Err(status) if is_unknown_method(status.code(), status.message()) => {
+                let response = client(channel).plan_restore(request.clone()).await;
+                let response = response.map_err(|status| match status.code() {
+                    Code::FailedPrecondition if wants_to_skip => {
+                        let cause = "the server is older than 0.6, and cannot skip keys";
+                        tonic::Status::failed_precondition(format!("{}; {cause}", status.message()))
+                    }
+                    _ => status,
+                })?;
+                Ok(PartialRestore {
+                    plan: Some(response.into_inner()),
+                    ..Default::default()
+                })
+            }
+            response => Ok(response?.into_inner()),
+        }
     };
     Box::pin(store.read(call)).await.map_err(classify)
 }
 
-/// Writes many keys in one revision, and returns it.
-pub async fn commit(store: &Client, request: &CommitRequest) -> Result<i64, CommandError> {
-    let call = |channel| async move {
+/// Writes many keys in one revision, with a message unless that is empty.
+pub async fn commit(
+    store: &Client,
+    request: &CommitRequest,
+    message: &str,
+) -> Result<AnnotatedCommitResponse, CommandError> {
+    // Both calls have the same write id, so an attempt on another server cannot write twice.
+    let call = |channel: CallChannel| async move {
+        if !message.is_empty() {
+            let annotated = AnnotatedCommit {
+                commit: Some(request.clone()),
+                message: message.to_owned(),
+            };
+            match changes(channel.clone()).commit(annotated).await {
+                Err(status) if is_unknown_method(status.code(), status.message()) => {}
+                response => return Ok(response?.into_inner()),
+            }
+        }
         let response = client(channel).commit(request.clone()).await?;
-        Ok(response.into_inner().revision)
+        Ok(AnnotatedCommitResponse {
+            revision: response.into_inner().revision,
+            needs_upgrade: !message.is_empty(),
+            keys_without_history: 0,
+        })
     };
     Box::pin(store.write_once(call)).await.map_err(classify)
 }
@@ -74,7 +131,7 @@ pub async fn predict(store: &Client, request: &CommitRequest) -> Result<Predicti
     let call = |channel| async move { PreviewsClient::new(channel).check(request.clone()).await };
     let response = match Box::pin(store.read(call)).await {
         Ok(response) => response.into_inner(),
-        Err(error) if is_unknown_method(&error) => {
+        Err(ClientError::Answered { code, message }) if is_unknown_method(code, &message) => {
             return Ok(Prediction::unknown("the server is older than 0.6"));
         }
         Err(error) => return Err(error.into()),
@@ -95,12 +152,9 @@ pub async fn predict(store: &Client, request: &CommitRequest) -> Result<Predicti
 
 /// A server denies viewers and services the methods that it does not know. A missing permission for
 /// a key has etcd's text instead.
-fn is_unknown_method(error: &ClientError) -> bool {
-    let ClientError::Answered { code, message } = error else {
-        return false;
-    };
-    *code == Code::Unimplemented
-        || (*code == Code::PermissionDenied && message != errors::permission_denied().message())
+fn is_unknown_method(code: Code, message: &str) -> bool {
+    code == Code::Unimplemented
+        || (code == Code::PermissionDenied && message != errors::permission_denied().message())
 }
 
 /// Removes earlier values of a key.
@@ -150,8 +204,12 @@ fn client(channel: CallChannel) -> KeysClient<CallChannel> {
     KeysClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
+fn changes(channel: CallChannel) -> KeyChangesClient<CallChannel> {
+    KeyChangesClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
+}
+
 /// Gives a failed condition or a limit the exit code of a refusal.
-fn classify(error: ClientError) -> CommandError {
+pub fn classify(error: ClientError) -> CommandError {
     let is_refusal = matches!(
         &error,
         ClientError::Answered { code: Code::FailedPrecondition | Code::InvalidArgument, message }

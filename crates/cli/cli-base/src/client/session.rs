@@ -15,6 +15,7 @@ use tls::Dialer;
 
 use crate::client::identity::{Identity, service_endpoint, skipped_directory};
 use crate::client::keys::explain_full_store;
+use crate::client::mesh::SelectedMesh;
 use crate::client::options::Options;
 use crate::client::quorum;
 use crate::error::{CommandError, PERMISSION_REMEDY};
@@ -42,6 +43,7 @@ pub struct Session {
     namespace: Option<String>,
     /// The identity whose certificate the session presents.
     identity: Option<Arc<Identity>>,
+    mesh: SelectedMesh,
 }
 
 /// Time that blocking tasks get to finish after a command.
@@ -168,10 +170,11 @@ impl Session {
         if is_presented && options.cacert.is_none() {
             let identity = Arc::new(identity);
             let mut session = Self::of_identity(Arc::clone(&identity), options)?;
-            session.client = session.client.follow_identity(Arc::clone(&identity.0));
+            session.client = session.client.follow_identity(Arc::clone(&identity.loaded));
             return Ok(session);
         }
         let dir = identity.dir();
+        let mesh = SelectedMesh::new(options, Some(&identity), &identity.endpoints());
         let follows_members = options.endpoints.is_empty();
         let mut options = options.clone();
         options.endpoints = identity.endpoints();
@@ -183,13 +186,14 @@ impl Session {
         if follows_members {
             session.client = session.client.follow_members();
         }
-        Ok(session)
+        Ok(Self { mesh, ..session })
     }
 
     /// Creates a session that presents the certificate of `identity`.
     pub fn of_identity(identity: Arc<Identity>, options: &Options) -> Result<Self, CommandError> {
         let session = Self::new(identity.endpoints(), Some(identity.dialer()), None, options)?;
         Ok(Self {
+            mesh: SelectedMesh::new(options, Some(&identity), &session.endpoints),
             identity: Some(identity),
             ..session
         })
@@ -218,6 +222,7 @@ impl Session {
         )?;
         let (timeout, namespace) = (options.timeout, options.namespace.clone());
         Ok(Self {
+            mesh: SelectedMesh::new(options, None, &endpoints),
             client,
             endpoints,
             credentials,
@@ -248,6 +253,11 @@ impl Session {
     /// The endpoints, in the order in which they are tried.
     pub fn endpoints(&self) -> &[String] {
         &self.endpoints
+    }
+
+    /// The name of the mesh, and the flags that select it.
+    pub fn mesh(&self) -> &SelectedMesh {
+        &self.mesh
     }
 
     /// The client for etcd's API.

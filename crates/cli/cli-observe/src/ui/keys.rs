@@ -5,6 +5,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use cli_base::client::keys::annotated_history;
+use cli_base::client::session::Session;
 use cli_base::output::escape;
 use serde_json::{Value, json};
 use store_api::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
@@ -28,10 +30,11 @@ const PARENTS_MAX: usize = 16;
 
 /// Returns the view's JSON.
 pub(super) async fn view(
-    store: &Client,
+    session: &Session,
     parameters: Vec<(String, String)>,
     can_edit: bool,
 ) -> Result<Bytes, ClientError> {
+    let store = session.store();
     let query = Query::parse(parameters).map_err(invalid)?;
     let is_prefix = query.key.is_empty();
     let path = if is_prefix { &query.prefix } else { &query.key };
@@ -64,6 +67,7 @@ pub(super) async fn view(
         })
         .collect();
     view["can_edit"] = json!(can_edit);
+    view["mesh"] = json!(session.mesh().name);
     view["origin"] = json!(origin());
     Ok(view.to_string().into())
 }
@@ -233,10 +237,9 @@ async fn history(
         last_revision: query.from_revision,
         last_key: query.from.clone(),
     };
-    let page = calls::read(store, request, |mut keys, request| async move {
-        keys.history(request).await
-    })
-    .await?;
+    let annotated = annotated_history(store, &request).await?;
+    let page = annotated.history.unwrap_or_default();
+    let mut messages = annotated.messages.into_iter();
     let differ = Differ::start();
     let changes = page.changes.into_iter().map(|change| {
         let [before, after] = [change.before, change.after].map(Option::unwrap_or_default);
@@ -244,6 +247,7 @@ async fn history(
         row["revision"] = json!(change.revision);
         row["time_ms"] = json!(change.time_ms);
         row["author"] = json!(change.author);
+        row["message"] = json!(escape::inline(&messages.next().unwrap_or_default()));
         row
     });
     Ok(json!({ "history": {
@@ -251,6 +255,7 @@ async fn history(
         "changes": Value::from_iter(changes),
         "has_more": page.more,
         "oldest_revision": page.oldest_revision,
+        "restorable_revision": annotated.restorable_revision.max(page.oldest_revision),
         "policy": page.policy,
     }}))
 }

@@ -6,6 +6,8 @@ pub(super) mod erase;
 pub(super) mod history;
 mod input;
 mod interaction;
+mod message;
+mod missing;
 mod plan;
 pub(super) mod restore;
 mod selection;

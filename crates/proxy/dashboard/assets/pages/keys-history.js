@@ -8,7 +8,8 @@ import { keyChange } from "./keys-change.js";
 import { startRestore } from "./keys-editor.js";
 
 /** @param {KeyHistory} history @param {boolean} canEdit @param {number} nowMs */
-export function historyCards({ selection, changes, has_more, oldest_revision, policy }, canEdit, nowMs) {
+export function historyCards(history, canEdit, nowMs) {
+  const { selection, changes, has_more, oldest_revision, restorable_revision, policy } = history;
   const firsts = changes.filter((change, index) => change.revision !== changes[index - 1]?.revision);
   const cards = firsts.map(({ revision, author, time_ms }) => {
     const onclick = () => startRestore({ ...selection, revision: revision - 1 });
@@ -18,10 +19,15 @@ export function historyCards({ selection, changes, has_more, oldest_revision, po
       canEdit && h("button.button.restore", { onclick }, label),
     ];
     const own = changes.filter((change) => change.revision === revision);
-    return card({ title: `Revision ${revision}`, aside }, own.map(keyChange));
+    const reason = own.find((change) => change.message)?.message;
+    const body = reason && h("div.body", { key: "message" }, h("p.reason", {}, reason));
+    return card({ title: `Revision ${revision}`, aside }, body, own.map(keyChange));
   });
   const about = [
-    `The history goes back to revision ${oldest_revision}.`,
+    `The history goes back to revision ${restorable_revision}.`,
+    selection.prefix && oldest_revision < restorable_revision
+      ? "Before that it lacks some keys; `skein kv restore --skip-missing` restores the others."
+      : "",
     policy ? `KeyPolicy/${policy} keeps it.` : "Only a KeyPolicy keeps it past compaction, with authors.",
     canEdit ? "" : "To restore keys, run `skein ui --edit`.",
   ];

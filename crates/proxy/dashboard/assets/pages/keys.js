@@ -24,7 +24,7 @@ export const keys = {
   query: (parameters) =>
     new URLSearchParams([...[...parameters].filter(([name]) => PARAMETERS.includes(name)), ["summary", "true"]]),
   controls: (parameters) => [form(parameters), searchForm(parameters), tabs(parameters)],
-  render({ path, listing, matches, key, history, can_edit, origin }, parameters) {
+  render({ mesh, path, listing, matches, key, history, can_edit, origin }, parameters) {
     const isContinued = parameters.has("from_base64");
     const onclick = () => startCreate(parameters.get("prefix") ?? "");
     const create = can_edit && h("button.button", { id: "create", onclick }, icon("plus"), "New key");
@@ -34,7 +34,8 @@ export const keys = {
       key && keyCards(key, path, origin.time_ms),
       history && historyCards(history, can_edit, origin.time_ms),
     ];
-    return [breadcrumbs(path), outcome(), ...content];
+    const where = can_edit && h("p.quiet", { key: "mesh", id: "mesh" }, "Changes go to the mesh ", h("code", {}, mesh));
+    return [breadcrumbs(path), where, outcome(), ...content];
   },
 };
 

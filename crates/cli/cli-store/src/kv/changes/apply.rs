@@ -15,6 +15,7 @@ use store_client::Client;
 
 use super::input::Input;
 use super::interaction::{blocking, invalid};
+use super::message::MessageFlag;
 use super::plan::{Mode, Plan};
 use crate::kv::listing::refuse_keys;
 
@@ -39,6 +40,8 @@ pub struct Apply {
     /// Fail if a key below the prefix was written or deleted after this revision (see `kv diff`)
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     if_revision: Option<i64>,
+    #[command(flatten)]
+    message: MessageFlag,
 }
 
 /// Compare a directory or a map of keys with the store
@@ -85,7 +88,8 @@ impl MeshCommand for Apply {
             true => Mode::DryRun,
             false => Mode::Write,
         };
-        plan.execute(mode, store, output).await
+        plan.message = self.message.text;
+        plan.execute(mode, session, output).await
     }
 }
 
@@ -93,7 +97,7 @@ impl MeshCommand for Diff {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let plan = self.source.plan(session.store()).await?;
         let fails = self.exit_code && plan.differs();
-        match plan.execute(Mode::DryRun, session.store(), output).await {
+        match plan.execute(Mode::DryRun, session, output).await {
             // A closed output must not hide a difference from the exit code.
             Err(error) if error.kind != ErrorKind::OutputClosed => Err(error),
             _ if fails => Err(CommandError::new(ErrorKind::Differs, "the keys differ")),

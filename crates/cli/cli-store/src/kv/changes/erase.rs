@@ -15,6 +15,7 @@ use store_client::Client;
 
 use super::difference::Key;
 use super::interaction::approve;
+use super::selection::is_prefix_only;
 
 const CURRENT_VALUE: &str = "a current value is never erased, so replace or delete it first";
 
@@ -45,16 +46,23 @@ impl MeshCommand for Erase {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let preview = self.send(session.store(), true).await?;
         if preview.revisions.is_empty() {
-            return Err(CommandError::not_found(format!(
-                "the history has no such earlier value of `{}`; {CURRENT_VALUE}",
-                escape::line(self.key.as_bytes())
-            )));
+            let key = escape::line(&preview.key.0);
+            let message = match is_prefix_only(session.store(), &preview.key.0).await {
+                true => format!(
+                    "the history has no key `{key}`, but it has keys below `{key}/`; erase them \
+                     one at a time"
+                ),
+                false => {
+                    format!("the history has no such earlier value of `{key}`; {CURRENT_VALUE}")
+                }
+            };
+            return Err(CommandError::not_found(message));
         }
         if self.dry_run {
             return output.show(&preview);
         }
         if !self.yes {
-            approve(&preview, "Erase? This cannot be undone.").await?;
+            approve(&preview, session, "Erase? This cannot be undone.").await?;
         }
         output.show(&self.send(session.store(), false).await?)
     }

@@ -3,14 +3,16 @@
 use std::io;
 use std::path::Path;
 
+use cli_base::client::session::Session;
 use cli_base::error::{CommandError, ErrorKind};
-use cli_base::output::{Output, StyledReport};
+use cli_base::output::{Output, StyledReport, escape};
 use cli_base::prompt;
 
-/// Shows `preview`, and fails unless the user agrees.
+/// Shows `preview`, names the mesh, and fails unless the user agrees.
 pub(super) async fn approve(
     preview: &impl StyledReport,
-    question: &'static str,
+    session: &Session,
+    question: &str,
 ) -> Result<(), CommandError> {
     if !prompt::is_interactive() {
         return Err(CommandError::usage(
@@ -20,7 +22,8 @@ pub(super) async fn approve(
     }
     let shown = Output::preview().show(preview);
     shown.map_err(|error| CommandError::failed(error.message))?;
-    blocking(move || prompt::confirm(question)).await
+    let question = format!("Mesh: {}\n{question}", escape::inline(&session.mesh().name));
+    blocking(move || prompt::confirm(&question)).await
 }
 
 pub(super) async fn blocking<T: Send + 'static>(

@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 
 use bytes::Bytes;
 use cli_base::client::keys::{self, Prediction};
+use cli_base::client::session::Session;
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Output, StyledReport, TextWriter, escape};
 use serde::Serialize;
@@ -17,6 +18,8 @@ use store_client::Client;
 
 use super::difference::{Action, Difference, Key, content};
 use super::interaction::approve;
+use super::message::unrecorded;
+use super::missing::Missing;
 use super::selection::restore_command;
 use crate::kv::listing::{next_page, ranges};
 
@@ -39,6 +42,8 @@ pub(super) struct Plan {
     pub(super) selection: Selection,
     /// The state of the prefix that was compared. If set, any change below it fails the commit.
     pub(super) unchanged: Option<Unchanged>,
+    /// For the history; may be empty.
+    pub(super) message: String,
     pub(super) report: PlanReport,
     /// Each write, and what its key holds now.
     writes: Vec<(Write, Content)>,
@@ -117,7 +122,11 @@ impl Plan {
 
     /// Whether the store differs from what was asked for.
     pub(super) fn differs(&self) -> bool {
-        !self.writes.is_empty() || !self.report.leased.is_empty()
+        self.has_writes() || !self.report.leased.is_empty()
+    }
+
+    pub(super) fn has_writes(&self) -> bool {
+        !self.writes.is_empty()
     }
 
     /// Whether it deletes `path`, or a key in that directory.
@@ -131,10 +140,10 @@ impl Plan {
     pub(super) async fn execute(
         self,
         mode: Mode,
-        store: &Client,
+        session: &Session,
         output: &mut Output<'_>,
     ) -> Result<(), CommandError> {
-        let mut report = self.report;
+        let (store, mut report) = (session.store(), self.report);
         let mut request = CommitRequest {
             writes: Vec::new(),
             unchanged: self.unchanged,
@@ -161,14 +170,19 @@ impl Plan {
         }
         if !report.dry_run && !request.writes.is_empty() {
             if mode == Mode::Ask {
-                approve(&report, "Write these changes?").await?;
+                approve(&report, session, "Write these changes?").await?;
                 report.was_previewed = true;
             }
-            let revision = keys::commit(store, &request)
+            let written = keys::commit(store, &request, &self.message)
                 .await
                 .map_err(|error| report.with_remedy(error))?;
-            report.revision = Some(revision);
-            report.undo = Some(restore_command(&self.selection, revision - 1));
+            report.revision = Some(written.revision);
+            let flags = format!(" --to {}{}", written.revision - 1, session.mesh().flags);
+            report.undo = Some(restore_command(&self.selection, &flags));
+            report.message_warning = unrecorded(&written);
+            if let Some(warning) = &report.message_warning {
+                output.note(&format!("warning: {warning}"));
+            }
         }
         report.policies_checked |= !report.dry_run;
         output.show(&report)
@@ -247,6 +261,10 @@ pub(super) struct PlanReport {
     policies_checked: bool,
     /// The error that the write would get.
     refusal: Option<String>,
+    #[serde(flatten)]
+    pub(super) missing: Missing,
+    /// Why the message is not in the history.
+    message_warning: Option<String>,
     undo: Option<String>,
     #[serde(skip)]
     was_previewed: bool,
@@ -300,7 +318,7 @@ impl PlanReport {
         for file in &self.hidden_files {
             writeln!(out, "skip {file} (hidden)")?;
         }
-        Ok(())
+        self.missing.write(out)
     }
 }
 

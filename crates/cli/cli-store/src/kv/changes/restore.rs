@@ -5,18 +5,19 @@ use std::path::{Path, PathBuf};
 
 use cli_base::client::keys;
 use cli_base::client::session::{MeshCommand, Session};
-use cli_base::error::CommandError;
-use cli_base::output::{Output, escape};
+use cli_base::error::{CommandError, ErrorKind};
+use cli_base::output::{Output, escape, shell};
 use model::is_application_key;
 use store_api::keyspb::plan_restore_request::Target;
-use store_api::keyspb::{PlanRestoreRequest, Selection};
-use store_mvcc::KeyRange;
-use store_raft::read_archive;
+use store_api::keyspb::{PartialRestore, PlanRestoreRequest, Selection};
+use store_raft::{SelectedValues, read_archived_values};
 
 use super::interaction::{blocking, invalid, unreadable};
-use super::plan::{Mode, Plan, Values};
-use super::selection::KeyOrPrefix;
-use super::time::parse_target;
+use super::message::MessageFlag;
+use super::missing::Missing;
+use super::plan::{Mode, Plan};
+use super::selection::{KeyOrPrefix, check_slash, restore_command};
+use super::time::{format_target, parse_target};
 
 /// Bring a key or a prefix back to an earlier state, in one revision
 #[derive(Debug, clap::Args)]
@@ -26,8 +27,9 @@ Examples:
   skein kv restore shop/db --to 10m --dry-run
   skein kv restore shop/ --from nightly.skein --yes
 
-Keys that were created since are deleted, and keys with a lease are left alone. If the history
-lacks a key, or a key changes after the preview, nothing is written and the exit code is 3.")]
+Keys that were created since are deleted, and keys with a lease are left alone. If a key changes
+after the preview, or the history lacks one and --skip-missing is not given, nothing is written and
+the exit code is 3.")]
 pub struct Restore {
     #[command(flatten)]
     keys: KeyOrPrefix,
@@ -38,6 +40,11 @@ pub struct Restore {
     /// Restore the state in this backup, from `skein snapshot save` or --snapshot-dir
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
+    /// Leave alone the keys that the history lacks, list them, and restore the others
+    #[arg(long, conflicts_with = "from")]
+    skip_missing: bool,
+    #[command(flatten)]
+    message: MessageFlag,
     /// Show the changes without writing them
     #[arg(long)]
     dry_run: bool,
@@ -49,49 +56,105 @@ pub struct Restore {
 impl MeshCommand for Restore {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (store, selection) = (session.store(), self.keys.selection()?);
-        let plan = if let Some(file) = self.from {
+        let mut plan = if let Some(file) = self.from.clone() {
             let wanted = selection.clone();
-            let (values, revision) = blocking(move || read_backup(&file, &wanted)).await?;
-            let (mut plan, _) = Plan::compare(store, selection, values, true).await?;
-            plan.report.restored_revision = Some(revision);
+            let backup = blocking(move || read_backup(&file, &wanted)).await?;
+            let (mut plan, _) = Plan::compare(store, selection, backup.values, true).await?;
+            plan.report.restored_revision = Some(backup.revision);
             plan
         } else {
-            let request = PlanRestoreRequest {
-                selection: Some(selection.clone()),
-                target: self.to,
-            };
-            Plan::from_history(selection, keys::plan_restore(store, &request).await?)
+            self.plan_from_history(session, selection).await?
         };
+        plan.message = self.message.text;
         let mode = match (self.dry_run, self.yes) {
             (true, _) => Mode::DryRun,
             (false, true) => Mode::Write,
             (false, false) => Mode::Ask,
         };
-        plan.execute(mode, store, output).await
+        plan.execute(mode, session, output).await
     }
 }
 
-/// Returns the selected keys of a backup, and its revision.
-fn read_backup(file: &Path, selection: &Selection) -> Result<(Values, i64), CommandError> {
+impl Restore {
+    async fn plan_from_history(
+        &self,
+        session: &Session,
+        selection: Selection,
+    ) -> Result<Plan, CommandError> {
+        let request = PlanRestoreRequest {
+            selection: Some(selection.clone()),
+            target: self.to,
+        };
+        let response = keys::plan_restore(session.store(), &request, self.skip_missing).await;
+        if !matches!(&response, Err(error) if error.kind != ErrorKind::Refused) {
+            check_slash(session.store(), &selection).await?;
+        }
+        let response = response?;
+        let missing = Missing::of(&response);
+        let PartialRestore {
+            plan,
+            restorable_revision,
+            ..
+        } = response;
+        let mut plan = Plan::from_history(selection, plan.unwrap_or_default());
+        // Skipping must not turn a restore that can do nothing into a success.
+        if let Some(problem) = missing.describe()
+            && !(self.skip_missing && plan.has_writes())
+        {
+            let remedy = match plan.has_writes() {
+                true => format!(
+                    "to restore the other keys, run: {}",
+                    restore_command(&plan.selection, &self.flags_to_skip(session))
+                ),
+                false => "no other key is known to differ, so try a backup".to_owned(),
+            };
+            // For a time, the store may have the revisions, but not their times.
+            let message = format!(
+                "{problem}, so nothing was written; every key can be restored with --to REVISION \
+                 from {restorable_revision} on; {remedy}"
+            );
+            return Err(CommandError::new(ErrorKind::Refused, message));
+        }
+        plan.report.missing = missing;
+        Ok(plan)
+    }
+
+    /// This command's flags, and `--skip-missing`.
+    fn flags_to_skip(&self, session: &Session) -> String {
+        let target = self.to.map(format_target).unwrap_or_default();
+        let mut flags = format!(" --to {target} --skip-missing");
+        if !self.message.text.is_empty() {
+            flags += &shell::flag("message", self.message.text.as_bytes());
+        }
+        for (flag, is_set) in [(" --dry-run", self.dry_run), (" --yes", self.yes)] {
+            flags += if is_set { flag } else { "" };
+        }
+        flags + &session.mesh().flags
+    }
+}
+
+fn read_backup(file: &Path, selection: &Selection) -> Result<SelectedValues, CommandError> {
     // A missing file has another exit code than a corrupt one.
     File::open(file).map_err(|error| unreadable(file, &error))?;
-    let (_, image) = read_archive(file).map_err(|error| invalid(file, &error.to_string()))?;
-    let range = match selection.prefix {
-        true => KeyRange::prefix(selection.key.clone()),
-        false => KeyRange::key(selection.key.clone()),
+    let mut has_keys_below = false;
+    let select = |key: &[u8]| match key.strip_prefix(&selection.key[..]) {
+        Some(rest) if is_application_key(key) => {
+            has_keys_below |= !selection.prefix && rest.starts_with(b"/");
+            selection.prefix || rest.is_empty()
+        }
+        _ => false,
     };
-    let values: Values = image
-        .live(&range)
-        .filter(|kv| kv.lease == 0 && is_application_key(kv.key()))
-        .map(|kv| (kv.shared_key(), kv.shared_value()))
-        .collect();
-    if values.is_empty() {
-        let problem = format!(
-            "the backup has no key without a lease that matches `{}`; check the name, or use \
-             another backup",
-            escape::line(&selection.key)
-        );
+    let backup = read_archived_values(file, select);
+    let backup = backup.map_err(|error| invalid(file, &error.to_string()))?;
+    if backup.values.is_empty() {
+        let key = escape::line(&selection.key);
+        let remedy = match has_keys_below {
+            true => format!("did you mean `{key}/`?"),
+            false => "check the name, or use another backup".to_owned(),
+        };
+        let problem =
+            format!("the backup has no key without a lease that matches `{key}`; {remedy}");
         return Err(invalid(file, &problem));
     }
-    Ok((values, image.revision()))
+    Ok(backup)
 }

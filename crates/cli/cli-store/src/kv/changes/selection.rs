@@ -4,10 +4,12 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
+use cli_base::client::keys;
 use cli_base::error::CommandError;
-use cli_base::output::escape;
+use cli_base::output::{escape, shell};
 use model::{RESERVED_PREFIX, is_application_key};
-use store_api::keyspb::Selection;
+use store_api::keyspb::{HistoryRequest, Selection};
+use store_client::Client;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct KeyOrPrefix {
@@ -37,28 +39,43 @@ impl KeyOrPrefix {
     }
 }
 
-/// The shell command that brings `selection` back to `revision`.
-pub(super) fn restore_command(selection: &Selection, revision: i64) -> String {
-    let key = shell_word(&selection.key);
-    let flag = match selection.prefix && !selection.key.ends_with(b"/") {
+/// Fails if `selection` is a prefix without its slash.
+pub(super) async fn check_slash(store: &Client, selection: &Selection) -> Result<(), CommandError> {
+    if selection.prefix || !is_prefix_only(store, &selection.key).await {
+        return Ok(());
+    }
+    Err(CommandError::usage(format!(
+        "the history has no key `{0}`, but it has keys below it; did you mean `{0}/`?",
+        escape::line(&selection.key)
+    )))
+}
+
+/// Whether the history is known to have keys below `KEY/`, but not `key` itself.
+pub(super) async fn is_prefix_only(store: &Client, key: &Bytes) -> bool {
+    let has_changes = async |key, prefix| {
+        let request = HistoryRequest {
+            selection: Some(Selection { key, prefix }),
+            limit: 1,
+            ..Default::default()
+        };
+        // The caller may have no permission for the prefix.
+        let page = keys::history(store, &request).await.ok()?;
+        Some(!page.changes.is_empty())
+    };
+    has_changes(key.clone(), false).await == Some(false)
+        && has_changes([key, &b"/"[..]].concat().into(), true).await == Some(true)
+}
+
+/// The shell command that restores `selection`. Each of the `flags` follows a space.
+pub(super) fn restore_command(selection: &Selection, flags: &str) -> String {
+    let key = shell::word(&selection.key);
+    let prefix = match selection.prefix && !selection.key.ends_with(b"/") {
         true => " --prefix",
         false => "",
     };
     match selection.key.starts_with(b"-") {
-        true => format!("skein kv restore{flag} --to {revision} -- {key}"),
-        false => format!("skein kv restore {key}{flag} --to {revision}"),
-    }
-}
-
-fn shell_word(bytes: &[u8]) -> String {
-    let text = escape::line(bytes);
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/._-:".contains(byte);
-    if !bytes.is_empty() && bytes.iter().all(is_plain) {
-        text
-    } else if text.contains(['\\', '\'']) {
-        format!("$'{}'", text.replace('\'', "\\'"))
-    } else {
-        format!("'{text}'")
+        true => format!("skein kv restore{prefix}{flags} -- {key}"),
+        false => format!("skein kv restore {key}{prefix}{flags}"),
     }
 }
 
@@ -80,7 +97,7 @@ mod tests {
                 prefix: true,
             };
             assert_eq!(
-                restore_command(&selection, 7),
+                restore_command(&selection, " --to 7"),
                 format!("skein kv restore {expected}")
             );
         }

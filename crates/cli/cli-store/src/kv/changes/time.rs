@@ -12,6 +12,14 @@ pub(super) fn rfc3339(time_ms: u64) -> Option<String> {
     Some(DateTime::from_timestamp_millis(time_ms)?.to_rfc3339_opts(SecondsFormat::Millis, true))
 }
 
+/// The value of `--to` that selects `target` at any later time too.
+pub(super) fn format_target(target: Target) -> String {
+    match target {
+        Target::Revision(revision) => revision.to_string(),
+        Target::TimeMs(time_ms) => rfc3339(time_ms).unwrap_or_default(),
+    }
+}
+
 pub(super) fn parse_target(text: &str) -> Result<Target, &'static str> {
     target_at(text, SystemTime::now()).ok_or(
         "expected a revision such as 4711, a time with its zone such as 2026-03-01T14:05:09Z, or \
@@ -44,7 +52,7 @@ mod tests {
         for text in ["1m", "1m ago", "1970-01-01T02:00:40+02:00"] {
             assert_eq!(target(text), Some(Target::TimeMs(40_000)), "{text}");
         }
-        let printed = rfc3339(40_123).unwrap();
+        let printed = format_target(Target::TimeMs(40_123));
         assert_eq!(target(&printed), Some(Target::TimeMs(40_123)));
         for text in ["", "0", "-1", "1h", "14:05", "2026-03-01 14:05:09"] {
             assert_eq!(target(text), None, "{text}");
