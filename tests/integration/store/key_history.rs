@@ -274,7 +274,7 @@ fn refused_previews(mesh: &Mesh) {
         let refused = kv(line, "workers_pool: 1.5").exits(3);
         let (stdout, stderr) = (refused.stdout, refused.stderr);
         assert!(stderr.contains("start with `int/workers`"), "{stderr}");
-        assert!(stdout.contains("1 to create\n"), "{stdout}");
+        assert!(stdout.ends_with("0 to delete\n"), "{stdout}");
     }
     let refused = kv("diff -o json", "workers: 1.5").exits(3).json();
     assert!(refused["refusal"].is_string(), "{refused}");
@@ -291,8 +291,9 @@ fn refused_previews(mesh: &Mesh) {
 fn a_lock_in_a_full_prefix(mesh: &Mesh) {
     mesh.apply("{kind: KeyPolicy, name: full, prefix: full/, max_size: 10B}");
     for flag in ["", "--no-wait"] {
-        let lock = run(mesh, &format!("lock full/job {flag} -- true"));
-        assert_stderr(lock, 3, "KeyPolicy/full limits `full/`");
+        let endpoints = mesh.endpoints();
+        let line = format!("lock full/job {flag} --endpoints {endpoints} -- true");
+        assert_stderr(skein(&words(&line)), 3, "KeyPolicy/full limits `full/`");
     }
 }
 
