@@ -38,15 +38,38 @@ impl Encoding {
     /// A candidate of an election and a registered instance are also named after their lease, but
     /// they publish a value. They are included if this encoding can read it.
     pub fn includes(self, key: &[u8], value: &[u8], lease: i64) -> bool {
-        if lease == 0 {
+        if !is_lock(key, value, lease) {
             return true;
         }
-        let is_queued = key.ends_with(format!("/{lease:x}").as_bytes());
         match self {
-            Self::Text => !(is_queued && is_lock_holder(value)),
-            Self::Json => !(is_queued || value.is_empty()) || check_json(value).is_ok(),
+            Self::Text => !(is_queued(key, lease) && is_lock_holder(value)),
+            Self::Json => check_json(value).is_ok(),
         }
     }
+}
+
+/// Whether a key belongs to a lock or an election, and so needs no format. A lease alone is not
+/// enough, because service registrations have one too, and are often named after it.
+pub fn is_lock(key: &[u8], value: &[u8], lease: i64) -> bool {
+    // npm's `etcd3`: `election/NAME/LEASE`, in decimal, after any namespace.
+    let is_of_etcd3 = || {
+        let mut parents = key.rsplit(|byte| *byte == b'/').skip(2);
+        key.ends_with(format!("/{lease}").as_bytes()) && parents.any(|it| it == b"election")
+    };
+    // `etcd3gw`: `/locks/NAME`, with a UUID as the value.
+    let is_of_etcd3gw = || key.starts_with(b"/locks/") && is_uuid(value);
+    lease != 0 && (value.is_empty() || is_queued(key, lease) || is_of_etcd3() || is_of_etcd3gw())
+}
+
+fn is_uuid(text: &[u8]) -> bool {
+    let groups = text.split(|byte| *byte == b'-');
+    groups.map(<[u8]>::len).eq([8, 4, 4, 4, 12])
+        && text.iter().all(|it| it.is_ascii_hexdigit() || *it == b'-')
+}
+
+/// etcd's recipe: `NAME/LEASE`, in hexadecimal.
+fn is_queued(key: &[u8], lease: i64) -> bool {
+    key.ends_with(format!("/{lease:x}").as_bytes())
 }
 
 /// etcd's locks have no value, and Skein's have `HOST pid PID`.

@@ -21,7 +21,7 @@ mod parse;
 mod render;
 mod tree;
 
-pub use encoding::{Encoding, UnknownEncoding, check_json};
+pub use encoding::{Encoding, UnknownEncoding, check_json, is_lock};
 pub use error::Error;
 pub use flatten::{Refusal, Shape, Source, flatten};
 pub use parse::parse;

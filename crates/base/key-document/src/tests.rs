@@ -62,6 +62,7 @@ fn locks_are_omitted_but_other_leased_keys_are_not() {
         ("shop/job/1a", "m1 pid 7", 26, false, false),
         ("shop/leader/1a", "m1", 26, true, false),
         ("shop/workers/1a", r#"{"port": 1}"#, 26, true, true),
+        ("shop/election/a/26", "m1", 26, true, false),
         ("shop/present/m1", "", 26, true, false),
         ("shop/banner", "m1 pid 7", 26, true, true),
         ("shop/job/0", "", 0, true, true),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use model::{KEY_POLICY_PREFIX, is_application_key};
-use proxy_config::resource::{KeyPolicySpec, Spec};
+use proxy_config::resource::{KeyPolicySpec, Spec, ValueFormat};
 use proxy_config::{ConfigSet, Kind, Resource, parse_value};
 use proxy_syntax::Diagnostic;
 use store_mvcc::{Image, KeyRange};
@@ -67,7 +67,7 @@ pub(crate) fn rules(stored: &[u8]) -> KeyRules {
             .and_then(|it| it.max_age)
             .map(|it| it.0),
         max_size: spec.max_size.map(|it| it.0),
-        check: check_of(spec),
+        check: check_of(spec).map(|check| with_remedy(spec, check)),
     }
 }
 
@@ -89,6 +89,24 @@ fn check_of(spec: &KeyPolicySpec) -> Option<ValueCheck> {
         Ok(checker) => Some(Arc::new(move |value: &[u8]| checker.check(value))),
         Err(problem) => Some(refuse_all(problem)),
     }
+}
+
+/// Under `format: json`, the usual mistake is a string without quotes.
+fn with_remedy(spec: &KeyPolicySpec, check: ValueCheck) -> ValueCheck {
+    if spec.format.is_some_and(|it| it != ValueFormat::Json) {
+        return check;
+    }
+    Arc::new(move |value: &[u8]| {
+        check(value).map_err(|problem| {
+            let has_remedy = problem.contains("; ");
+            if has_remedy || key_document::check_json(value).is_ok() {
+                return problem;
+            }
+            format!(
+                "{problem}; put text in double quotes, or pass `--values json` to `skein kv apply`"
+            )
+        })
+    })
 }
 
 fn refuse_all(problem: String) -> ValueCheck {
@@ -115,7 +133,7 @@ fn examine(image: &Image, spec: &KeyPolicySpec, deadline: Instant) -> Vec<String
     {
         examined += 1;
         bytes += (kv.key().len() + kv.value().len()) as u64;
-        let is_lock = store_server::is_lock(kv.key(), kv.value(), kv.lease);
+        let is_lock = key_document::is_lock(kv.key(), kv.value(), kv.lease);
         if !is_lock
             && let Some(check) = &*check
             && let Err(problem) = check(kv.value())
@@ -189,6 +207,10 @@ mod tests {
         assert_eq!(found.max_size, Some(100));
         let check = found.check.unwrap();
         assert!(check(b"{}").is_ok() && check(b"").is_err());
+        assert!(check(b"db1").unwrap_err().contains("--values json"));
+        let yaml = parse_documents("test", &POLICY.replace("json", "yaml")).unwrap();
+        let check = rules(&yaml[0].canonical_json()).check.unwrap();
+        assert!(!check(b"{").unwrap_err().contains("--values"));
         assert!(rules(b"{}").check.unwrap()(b"{}").is_err());
     }
 

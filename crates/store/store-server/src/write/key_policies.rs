@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use key_document::is_lock;
 use parking_lot::Mutex;
 use store_api::verdict::{KEY_POLICY_REFUSED, Proposed};
 use store_mvcc::{
@@ -206,27 +207,6 @@ fn value_to_check<'a>(image: &'a Image, put: &'a PutOp) -> Option<&'a [u8]> {
         false => &put.value,
     };
     (!is_lock(&put.key, value, lease)).then_some(value)
-}
-
-/// Whether a key belongs to a lock or an election, and so needs no format. A lease alone is not
-/// enough, because service registrations have one too, and are often named after it.
-pub fn is_lock(key: &[u8], value: &[u8], lease: i64) -> bool {
-    // etcd's recipe: `NAME/LEASE`, in hexadecimal.
-    let is_of_etcd = || key.ends_with(format!("/{lease:x}").as_bytes());
-    // npm's `etcd3`: `election/NAME/LEASE`, in decimal, after any namespace.
-    let is_of_etcd3 = || {
-        let mut parents = key.rsplit(|byte| *byte == b'/').skip(2);
-        key.ends_with(format!("/{lease}").as_bytes()) && parents.any(|it| it == b"election")
-    };
-    // `etcd3gw`: `/locks/NAME`, with a UUID as the value.
-    let is_of_etcd3gw = || key.starts_with(b"/locks/") && is_uuid(value);
-    lease != 0 && (value.is_empty() || is_of_etcd() || is_of_etcd3() || is_of_etcd3gw())
-}
-
-fn is_uuid(text: &[u8]) -> bool {
-    let groups = text.split(|byte| *byte == b'-');
-    groups.map(<[u8]>::len).eq([8, 4, 4, 4, 12])
-        && text.iter().all(|it| it.is_ascii_hexdigit() || *it == b'-')
 }
 
 fn may_exceed(policy: &KeyPolicy, command: &Command, limit: u64) -> bool {
