@@ -10,6 +10,7 @@ use cli_base::client::keys;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Output, escape};
+use key_document::Encoding;
 use store_api::keyspb::{HistoryRequest, Selection};
 use store_client::Client;
 
@@ -29,8 +30,8 @@ Examples:
   skein kv apply -f keys/ --prefix shop/ --prune
   skein kv apply -f shop.yaml --prefix shop/ --if-revision 4711
 
-Each file of a directory is one key. In a map, values are stored as they were typed, and nested
-names are joined with `/`. Keys with a lease are left alone.")]
+Each file of a directory is one key. In a map, values are stored as they were typed, lists as
+JSON, and nested names are joined with `/`. Keys with a lease are left alone.")]
 pub struct Apply {
     #[command(flatten)]
     source: Source,
@@ -72,6 +73,9 @@ struct Source {
     /// Include the deletion of keys below the prefix that are not in the input
     #[arg(long)]
     prune: bool,
+    /// How a map's values are stored: `text`, or `json`, in which 4 and "4" differ
+    #[arg(long, value_name = "ENCODING", default_value = "text")]
+    values: Encoding,
 }
 
 impl MeshCommand for Apply {
@@ -110,7 +114,8 @@ impl Source {
     async fn plan(&self, store: &Client) -> Result<Plan, CommandError> {
         let selection = self.selection()?;
         let (path, prefix) = (self.file.clone(), selection.key.clone());
-        let input = blocking(move || Input::read(&path, &prefix)).await?;
+        let encoding = self.values;
+        let input = blocking(move || Input::read(&path, &prefix, encoding)).await?;
         if self.prune && input.values.is_empty() {
             return Err(invalid(
                 &self.file,

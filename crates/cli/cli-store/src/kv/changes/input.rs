@@ -8,8 +8,10 @@ use std::path::Path;
 use bytes::Bytes;
 use cli_base::error::{CommandError, DiagnosticLine};
 use cli_base::output::escape;
+use key_document::{Encoding, Refusal, Shape, Source, check_json, flatten};
 use model::is_application_key;
-use proxy_syntax::tree::{Entry, Node, Style, SyntaxError, Value};
+use proxy_syntax::expansion::ExpansionLimit;
+use proxy_syntax::tree::{Entry, Node, Position, Style, SyntaxError, Value};
 use proxy_syntax::{Diagnostic, decode_text, only_document};
 
 use super::interaction::{invalid, unreadable};
@@ -29,12 +31,22 @@ pub(super) struct Input {
     /// The keys that they stand for.
     pub(super) hidden_keys: Vec<Vec<u8>>,
     bytes: usize,
+    /// Each key of a map repeats the names of the maps around it.
+    expansion: ExpansionLimit,
+    encoding: Encoding,
 }
 
 impl Input {
     /// Reads `path`, or standard input for `-`, as keys below `prefix`.
-    pub(super) fn read(path: &Path, prefix: &[u8]) -> Result<Self, CommandError> {
-        let mut input = Self::default();
+    pub(super) fn read(
+        path: &Path,
+        prefix: &[u8],
+        encoding: Encoding,
+    ) -> Result<Self, CommandError> {
+        let mut input = Self {
+            encoding,
+            ..Self::default()
+        };
         if path.as_os_str() == "-" {
             let name = Path::new("standard input");
             input.add_document(name, &read_limited(name, io::stdin())?, prefix)?;
@@ -68,6 +80,14 @@ impl Input {
         Err(format!("`{}` {problem}", escape::line(&key)))
     }
 
+    /// Adds a file or an exported value, whose bytes are never converted.
+    fn add_stored(&mut self, key: Bytes, value: Bytes) -> Result<(), String> {
+        if self.encoding == Encoding::Json {
+            check_json(&value).map_err(|problem| format!("`{}`: {problem}", escape::line(&key)))?;
+        }
+        self.add(key, value)
+    }
+
     fn add_directory(
         &mut self,
         root: &Path,
@@ -86,7 +106,7 @@ impl Input {
                 key.push(b'/');
                 self.add_directory(root, &path, &key)?;
             } else if kind.is_file() || links_to_input(root, &path) {
-                let added = self.add(key.into(), read_file(&path)?.into());
+                let added = self.add_stored(key.into(), read_file(&path)?.into());
                 added.map_err(|problem| invalid(&path, &problem))?;
             } else {
                 return Err(invalid(
@@ -116,7 +136,7 @@ impl Input {
         };
         if document.field("format").and_then(Node::text) == Some("skein-kv-1") {
             for entry in file::parse(bytes).map_err(|it| invalid(path, &it))?.entries {
-                self.add(entry.key, entry.value)
+                self.add_stored(entry.key, entry.value)
                     .map_err(|it| invalid(path, &it))?;
             }
             let outside = self.values.keys().filter(|key| !key.starts_with(prefix));
@@ -128,6 +148,7 @@ impl Input {
         let Value::Map(entries) = &document.value else {
             return Err(refuse(Vec::new()));
         };
+        self.expansion.add_input(text.len());
         self.add_map(entries, prefix).map_err(|error| {
             let location = error.position.in_file(source.as_str().into());
             refuse(vec![Diagnostic::new("", "", &error.text).at(location)])
@@ -136,38 +157,14 @@ impl Input {
     }
 
     fn add_map(&mut self, entries: &[Entry], prefix: &[u8]) -> Result<(), SyntaxError> {
-        for entry in entries {
-            let mut key = [prefix, entry.key.as_bytes()].concat();
-            let problem = match &entry.node.value {
-                _ if entry.key.is_empty() => "has an entry without a name; name it",
-                _ if prefix.ends_with(b"/") && entry.key.starts_with('/') => {
-                    "has a double slash; remove the `/` from the start of the name"
-                }
-                // The parser reports a missing value as `~`.
-                Value::Scalar(text, Style::Plain) if matches!(&**text, "" | "~") => {
-                    "has no value; write \"\" for an empty one, or quote the value"
-                }
-                Value::Scalar(text, _) => {
-                    let added = self.add(key.into(), Bytes::copy_from_slice(text.as_bytes()));
-                    added.map_err(|problem| SyntaxError::new(problem, entry.position))?;
-                    continue;
-                }
-                Value::List(_) => "is a list; quote it to store it as one value",
-                Value::Map(nested) if nested.is_empty() => {
-                    "is an empty map; remove it, or quote it to store it as a value"
-                }
-                Value::Map(nested) => {
-                    if !key.ends_with(b"/") {
-                        key.push(b'/');
-                    }
-                    self.add_map(nested, &key)?;
-                    continue;
-                }
-            };
-            let text = format!("`{}` {problem}", escape::line(&key));
-            return Err(SyntaxError::new(text, entry.position));
-        }
-        Ok(())
+        let encoding = self.encoding;
+        let mut add = |field: Field<'_>, key: Vec<u8>, value: String| {
+            let size = key.len() - prefix.len() + value.len();
+            let charged = self.expansion.charge(size);
+            let added = charged.and_then(|()| self.add(key.into(), value.into()));
+            added.map_err(|problem| MapError(SyntaxError::new(problem, field.position)))
+        };
+        flatten(fields(entries), prefix, encoding, &mut add).map_err(|error| error.0)
     }
 
     /// Refuses names that all include the prefix, with which `--prune` would move every key.
@@ -182,6 +179,44 @@ impl Input {
             escape::line(&twice)
         );
         Err(invalid(path, &problem))
+    }
+}
+
+/// A node, and the position of its name if it has one.
+#[derive(Clone, Copy)]
+struct Field<'a> {
+    node: &'a Node,
+    position: Position,
+}
+
+fn fields(entries: &[Entry]) -> Vec<(&str, Field<'_>)> {
+    Vec::from_iter(entries.iter().map(|entry| {
+        let (node, position) = (&entry.node, entry.position);
+        (&*entry.key, Field { node, position })
+    }))
+}
+
+impl<'a> Source<'a> for Field<'a> {
+    fn shape(self) -> Shape<'a, Self> {
+        match &self.node.value {
+            // The parser reports a missing value as `~`.
+            Value::Scalar(text, Style::Plain) if matches!(&**text, "" | "~") => Shape::Missing,
+            Value::Scalar(text, Style::Plain | Style::Bare) => Shape::Plain(text),
+            Value::Scalar(text, Style::Quoted) => Shape::Quoted(text),
+            Value::List(items) => {
+                Shape::List(items.iter().map(|node| Field { node, ..self }).collect())
+            }
+            Value::Map(entries) => Shape::Map(fields(entries)),
+        }
+    }
+}
+
+struct MapError(SyntaxError);
+
+impl From<Refusal<Field<'_>>> for MapError {
+    fn from(refusal: Refusal<Field<'_>>) -> Self {
+        let text = format!("`{}` {}", escape::line(&refusal.key), refusal.problem);
+        Self(SyntaxError::new(text, refusal.node.position))
     }
 }
 
