@@ -54,6 +54,29 @@ fn the_installed_binary_has_no_test_support() {
 }
 
 #[test]
+fn the_rust_client_is_light_and_changes_nothing_in_its_program() {
+    const CRATES_MAX: usize = 126;
+    let client = "-e normal -p store-client";
+    let unwanted = [
+        "rpc",
+        "server",
+        "sd-notify",
+        "prometheus-client",
+        "preserve_order",
+    ];
+    assert_absent(client, &unwanted);
+    // A crate that macros also use may be listed with two sets of features.
+    let packages = packages(client);
+    let crates = packages.iter().filter_map(|it| it.rsplit_once(':'));
+    let crates = BTreeSet::from_iter(crates.map(|(name, _)| name));
+    assert!(
+        (100..=CRATES_MAX).contains(&crates.len()),
+        "{}: {crates:?}",
+        crates.len()
+    );
+}
+
+#[test]
 fn the_client_crates_bring_no_part_of_the_store_or_the_proxy() {
     let clients = "-e no-dev -p store-client -p store-api -p control-api";
     assert_absent(clients, &["store-mvcc", "store-disk", "proxy-config"]);

@@ -9,6 +9,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_identity::TrustDomain;
 use parking_lot::{Mutex, MutexGuard};
 use tls::Dialer;
 use tokio::task::JoinSet;
@@ -64,6 +65,8 @@ pub struct Client {
     last_failover: Arc<Mutex<Option<Failover>>>,
     options: ClientOptions,
     authenticator: Authenticator,
+    /// That of the login, if the client has one.
+    trust_domain: Option<TrustDomain>,
     /// What follows the members or renews a login. It is aborted when the last clone is dropped.
     _task: Option<Arc<JoinSet<()>>>,
 }
@@ -90,6 +93,7 @@ impl Client {
             last_failover: Arc::default(),
             authenticator: Authenticator::new(options.credentials.clone()),
             options,
+            trust_domain: None,
             _task: None,
         })
     }
@@ -107,6 +111,30 @@ impl Client {
         Self {
             last_failover: Arc::default(),
             ..self.clone()
+        }
+    }
+
+    pub(crate) fn with_trust_domain(self, domain: TrustDomain) -> Self {
+        Self {
+            trust_domain: Some(domain),
+            ..self
+        }
+    }
+
+    /// What identifies the mesh without a connection to it. Two clients of one mesh share a name.
+    pub(crate) fn mesh_names(&self) -> Vec<Vec<u8>> {
+        let cas = self.options.tls.as_ref().map(Dialer::ca_keys);
+        match (&self.trust_domain, cas) {
+            (Some(domain), _) => vec![domain.as_str().into()],
+            (None, Some(cas @ [_, ..])) => cas.iter().map(|it| it.to_vec()).collect(),
+            // The port that a service gets for its keys may change at each start.
+            _ => Vec::from_iter(self.endpoints.order().map(|index| {
+                let address = self.endpoints.get(index).address.as_str();
+                address
+                    .rsplit_once(':')
+                    .map_or(address, |(host, _)| host)
+                    .into()
+            })),
         }
     }
 

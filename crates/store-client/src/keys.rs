@@ -1,10 +1,13 @@
 //! Reads and writes keys without etcd's request types, and reads large ranges in pages.
 
+mod put;
+
 use bytes::Bytes;
 use store_api::errors;
 use store_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse};
 use store_api::mvccpb::KeyValue;
 
+pub use self::put::PutBuilder;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::kv::prefix_end;
@@ -40,13 +43,23 @@ impl Keys<'_> {
             .map_or(0, |it| it.revision))
     }
 
+    /// Prepares a write with a condition or a TTL.
+    pub fn put_with(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> PutBuilder {
+        PutBuilder::new(self.0, key.as_ref(), value.as_ref())
+    }
+
     /// Returns a key's value, or `None` if the key does not exist.
     pub async fn get(self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, ClientError> {
+        Ok(self.entry(key).await?.map(|kv| kv.value))
+    }
+
+    /// Like [`Keys::get`], with the `mod_revision` that [`PutBuilder::if_revision`] takes.
+    pub async fn entry(self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, ClientError> {
         let request = RangeRequest {
             key: Bytes::copy_from_slice(key.as_ref()),
             ..Default::default()
         };
-        Ok(self.0.range(request).await?.kvs.pop().map(|kv| kv.value))
+        Ok(self.0.range(request).await?.kvs.pop())
     }
 
     /// Deletes a key, and returns whether it existed.

@@ -58,6 +58,7 @@ pub mod outage;
 mod probe;
 mod selection;
 mod snapshot;
+mod try_lock;
 mod watch;
 
 pub use bytes::Bytes;
@@ -72,7 +73,7 @@ pub use credentials::Credentials;
 pub use environment::EnvError;
 pub use error::{ClientError, Tried};
 pub use follow::{FollowError, FollowRequest, Followed};
-pub use keys::Keys;
+pub use keys::{Keys, PutBuilder};
 pub use kv::prefix_end;
 pub use lease::Lease;
 pub use lock::{Lock, LockEvent, LockLost, LockRequest};
@@ -80,4 +81,5 @@ pub use login::{LoginError, LoginOptions};
 #[doc(inline)]
 pub use outage::Availability;
 pub use snapshot::SnapshotStream;
+pub use try_lock::TryLockRequest;
 pub use watch::{WatchBatch, WatchError, Watcher};

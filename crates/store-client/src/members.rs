@@ -45,7 +45,8 @@ impl Client {
     #[must_use]
     pub fn follow_identity(self, identity: Arc<Identity>) -> Self {
         let client = self.for_background();
-        self.with_task(async move {
+        let domain = identity.credentials().trust.trust_domain;
+        self.with_trust_domain(domain).with_task(async move {
             if identity.has_fixed_endpoints() {
                 return identity.keep_fresh().await;
             }

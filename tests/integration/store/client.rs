@@ -59,6 +59,33 @@ fn applied_documents_become_one_version() {
 }
 
 #[test]
+fn a_json_policy_kv_apply_and_follow_work_together() {
+    let mesh = Mesh::start(1);
+    let run = |line: &str, input: &str| {
+        mesh.skein_with_input(&Vec::from_iter(line.split(' ')), input.as_bytes())
+    };
+    let policy = "{kind: KeyPolicy, name: shop, prefix: shop/, format: json}";
+    run("apply -f -", policy).ok();
+    let shop = "workers: 4\ndb: {host: db1, pin: '123456', replicas: [a, b]}";
+    let refusal = run("kv apply -f - --prefix shop/", shop).exits(3).stderr;
+    assert!(refusal.contains("--values json"), "{refusal}");
+    run("kv apply -f - --prefix shop/ --values json", shop).ok();
+    run(
+        "kv diff -f - --prefix shop/ --values json --exit-code",
+        shop,
+    )
+    .ok();
+    let followed = tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = Client::new([mesh.endpoints()], ClientOptions::default()).unwrap();
+        let client = client.with_deadline(WAIT_TIMEOUT);
+        let request = client.follow::<serde_json::Value>("shop/").json_values();
+        request.await.unwrap().current()
+    });
+    let db = serde_json::json!({"host": "db1", "pin": "123456", "replicas": ["a", "b"]});
+    assert_eq!(*followed, serde_json::json!({"workers": 4, "db": db}));
+}
+
+#[test]
 fn a_followed_prefix_goes_back_with_a_restored_snapshot() {
     real_timeouts();
     let mut mesh = Mesh::start(1);

@@ -15,10 +15,32 @@ pub(super) struct Content {
     /// The names exclude the prefix.
     #[prost(btree_map = "string, bytes", tag = "2")]
     pub(super) keys: BTreeMap<String, Vec<u8>>,
+    /// The prefix is the only key. A cache of 0.5 has neither this field nor the later ones.
+    #[prost(bool, tag = "3")]
+    pub(super) is_one_key: bool,
+    #[prost(int64, tag = "4")]
+    pub(super) revision: i64,
+    /// Each of these identifies the mesh.
+    #[prost(bytes = "vec", repeated, tag = "5")]
+    pub(super) mesh: Vec<Vec<u8>>,
+}
+
+impl Content {
+    /// Fails if the keys are not those that `wanted` describes.
+    fn check(&self, wanted: &Self) -> Result<(), String> {
+        if self.prefix != wanted.prefix || self.is_one_key != wanted.is_one_key {
+            let kind = if self.is_one_key { "key" } else { "prefix" };
+            return Err(format!("it belongs to the {kind} `{}`", self.prefix));
+        }
+        if !self.mesh.is_empty() && !self.mesh.iter().any(|it| wanted.mesh.contains(it)) {
+            return Err("it belongs to another mesh".to_owned());
+        }
+        Ok(())
+    }
 }
 
 /// Returns `None` if the file does not exist.
-pub(super) fn load(path: &Path, prefix: &str) -> io::Result<Option<Content>> {
+pub(super) fn load(path: &Path, wanted: &Content) -> io::Result<Option<Content>> {
     let mut file = match std::fs::File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         result => result?,
@@ -28,14 +50,9 @@ pub(super) fn load(path: &Path, prefix: &str) -> io::Result<Option<Content>> {
     }
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
-    match decode(&bytes) {
-        Some(content) if content.prefix == prefix => Ok(Some(content)),
-        Some(other) => Err(io::Error::other(format!(
-            "it belongs to the prefix `{}`",
-            other.prefix
-        ))),
-        None => Err(io::Error::other("it is damaged")),
-    }
+    let content = decode(&bytes).ok_or_else(|| io::Error::other("it is damaged"))?;
+    content.check(wanted).map_err(io::Error::other)?;
+    Ok(Some(content))
 }
 
 pub(super) fn save(path: &Path, encoded: &[u8]) -> io::Result<()> {
@@ -66,10 +83,33 @@ mod tests {
 
     use super::{Content, decode, encode};
 
+    #[test]
+    fn a_cache_fits_its_own_mesh_and_one_of_0_5_fits_any() {
+        let of = |mesh: &[&str]| Content {
+            prefix: "a/".into(),
+            mesh: mesh.iter().map(|it| it.as_bytes().to_vec()).collect(),
+            ..Content::default()
+        };
+        assert_eq!(of(&["old", "new"]).check(&of(&["new"])), Ok(()));
+        assert!(of(&["old", "new"]).check(&of(&["other"])).is_err());
+
+        let message = b"\x0a\x02a/\x12\x06\x0a\x01n\x12\x014";
+        let released = decode(&[&message[..], &crc32fast::hash(message).to_be_bytes()].concat());
+        let released = released.unwrap();
+        assert_eq!(released.keys["n"], b"4");
+        assert_eq!(released.check(&of(&["any"])), Ok(()));
+        let one_key = Content {
+            is_one_key: true,
+            ..of(&["any"])
+        };
+        assert!(released.check(&one_key).is_err());
+    }
+
     proptest! {
         #[test]
         fn damage_is_detected(value: Vec<u8>, at: usize, flip in 1..=255_u8) {
-            let content = Content { prefix: "a/".into(), keys: [("b".into(), value)].into() };
+            let keys = [("b".into(), value)].into();
+            let content = Content { prefix: "a/".into(), keys, ..Content::default() };
             let mut bytes = encode(&content);
             prop_assert_eq!(decode(&bytes), Some(content));
             let at = at % bytes.len();

@@ -17,7 +17,7 @@ pub enum FollowError {
     Invalid {
         /// The whole key; for a missing field, its parent.
         key: String,
-        /// The cause.
+        /// The cause, without the value.
         message: String,
     },
     /// The cache was ignored, or could not be written.

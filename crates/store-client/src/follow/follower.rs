@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use key_document::Encoding;
 use lifecycle::Backoff;
 use serde::de::DeserializeOwned;
 use store_api::etcdserverpb::WatchCreateRequest;
@@ -17,7 +18,6 @@ use tokio::time::timeout;
 
 use super::cache::{self, Content};
 use super::error::FollowError;
-use super::parse::parse;
 use crate::client::Client;
 use crate::error::{ClientError, timeout_reason};
 use crate::feed::{Feed, FeedOptions, Update};
@@ -37,6 +37,9 @@ type Updates = BoxStream<'static, Vec<Result<Update, WatchError>>>;
 
 pub(super) struct Settings {
     pub(super) prefix: String,
+    /// No longer key is followed.
+    pub(super) is_one_key: bool,
+    pub(super) encoding: Encoding,
     pub(super) cache: Option<PathBuf>,
     pub(super) report: Box<dyn Fn(FollowError) + Send + Sync>,
 }
@@ -44,6 +47,7 @@ pub(super) struct Settings {
 #[derive(Debug)]
 pub(super) struct State<T> {
     pub(super) value: Arc<T>,
+    pub(super) revision: i64,
     pub(super) error: Option<FollowError>,
 }
 
@@ -61,9 +65,11 @@ impl Follower {
     pub(super) fn new(client: &Client, settings: Settings) -> Self {
         Self {
             client: client.clone(),
-            updates: updates(client, settings.prefix.as_bytes()),
+            updates: updates(client, &settings),
             content: Content {
                 prefix: settings.prefix.clone(),
+                is_one_key: settings.is_one_key,
+                mesh: client.mesh_names(),
                 ..Content::default()
             },
             settings: Arc::new(settings),
@@ -96,20 +102,20 @@ impl Follower {
         });
         let parsed = received
             .map_err(FollowError::Store)
-            .and_then(|()| value_of::<T>(&self.content));
+            .and_then(|()| self.value_of::<T>(&self.content));
         match (parsed, cached) {
-            (Ok(value), _) => {
+            (Ok(state), _) => {
                 self.is_dirty = false;
                 if let Some(bytes) = self.encode() {
                     self.is_cache_failing = !save(&self.settings, bytes, false).await;
                 }
-                Ok(State { value, error: None })
+                Ok(state)
             }
-            (Err(error), Some(value)) => {
+            (Err(error), Some(cached)) => {
                 (self.settings.report)(error.clone());
                 Ok(State {
-                    value,
                     error: Some(error),
+                    ..cached
                 })
             }
             (Err(error), None) => Err(error),
@@ -138,8 +144,8 @@ impl Follower {
             let mut error = self.receive().await.err().map(FollowError::Store);
             let mut value = None;
             if self.is_dirty {
-                match value_of::<T>(&self.content) {
-                    Ok(parsed) => value = Some(parsed),
+                match self.value_of::<T>(&self.content) {
+                    Ok(parsed) => value = Some(parsed.value),
                     Err(invalid) => error = error.or(Some(invalid)),
                 }
             }
@@ -148,6 +154,9 @@ impl Follower {
                 state.error.clone_from(&error);
                 if let Some(value) = value {
                     state.value = value;
+                }
+                if is_new || !self.is_dirty {
+                    state.revision = self.content.revision;
                 }
                 is_new
             });
@@ -176,43 +185,44 @@ impl Follower {
     }
 
     fn apply(&mut self, update: Update) {
-        let Content { prefix, keys } = &mut self.content;
+        let (content, encoding) = (&mut self.content, self.settings.encoding);
+        let offset = content.prefix.len();
         // Copies keep no response in memory.
-        let entry = |kv: KeyValue| {
-            let name = str::from_utf8(kv.key.get(prefix.len()..)?).ok()?;
-            Some((name.to_owned(), kv.value.to_vec()))
-        };
+        let name_of = |kv: &KeyValue| Some(str::from_utf8(kv.key.get(offset..)?).ok()?.to_owned());
+        let is_included = |kv: &KeyValue| encoding.includes(&kv.key, &kv.value, kv.lease);
         match update {
-            Update::Snapshot(kvs, _) => {
-                let old = std::mem::replace(keys, kvs.into_iter().filter_map(entry).collect());
-                self.is_dirty |= old != *keys;
+            Update::Snapshot(kvs, revision) => {
+                let kvs = kvs.iter().filter(|kv| is_included(kv));
+                let keys = kvs.filter_map(|kv| Some((name_of(kv)?, kv.value.to_vec())));
+                let old = std::mem::replace(&mut content.keys, keys.collect());
+                self.is_dirty |= old != content.keys;
+                content.revision = revision;
             }
             Update::Events(events) => {
                 for event in events {
-                    match (event.r#type(), event.kv.and_then(entry)) {
-                        (EventType::Put, Some((name, value))) => {
-                            self.is_dirty |= keys.get(&name) != Some(&value);
-                            keys.insert(name, value);
-                        }
-                        (EventType::Delete, Some((name, _))) => {
-                            self.is_dirty |= keys.remove(&name).is_some()
-                        }
-                        (_, None) => {}
+                    let Some(kv) = &event.kv else { continue };
+                    content.revision = kv.mod_revision;
+                    let Some(name) = name_of(kv) else { continue };
+                    if event.r#type() == EventType::Put && is_included(kv) {
+                        let old = content.keys.insert(name, kv.value.to_vec());
+                        self.is_dirty |= old.is_none_or(|old| old != kv.value[..]);
+                    } else {
+                        self.is_dirty |= content.keys.remove(&name).is_some();
                     }
                 }
             }
         }
     }
 
-    async fn load<T: DeserializeOwned>(&mut self) -> Option<Arc<T>> {
+    async fn load<T: DeserializeOwned>(&mut self) -> Option<State<T>> {
         let path = self.settings.cache.clone()?;
-        let (file, prefix) = (path.clone(), self.settings.prefix.clone());
-        let loaded = spawn_blocking(move || cache::load(&file, &prefix)).await;
+        let (file, wanted) = (path.clone(), self.content.clone());
+        let loaded = spawn_blocking(move || cache::load(&file, &wanted)).await;
         let message = match loaded.ok()?.transpose()? {
-            Ok(content) => match value_of(&content) {
-                Ok(value) => {
-                    self.content = content;
-                    return Some(value);
+            Ok(cached) => match self.value_of(&cached) {
+                Ok(state) => {
+                    (self.content.keys, self.content.revision) = (cached.keys, cached.revision);
+                    return Some(state);
                 }
                 Err(error) => error.to_string(),
             },
@@ -220,6 +230,22 @@ impl Follower {
         };
         (self.settings.report)(FollowError::Cache { path, message });
         None
+    }
+
+    fn value_of<T: DeserializeOwned>(&self, content: &Content) -> Result<State<T>, FollowError> {
+        let keys = content.keys.iter();
+        let keys = keys.map(|(name, value)| (name.as_bytes(), value.as_slice()));
+        match key_document::parse(keys, self.settings.encoding) {
+            Ok(value) => Ok(State {
+                value: Arc::new(value),
+                revision: content.revision,
+                error: None,
+            }),
+            Err(error) => Err(FollowError::Invalid {
+                key: format!("{}{}", content.prefix, error.key()),
+                message: error.to_string(),
+            }),
+        }
     }
 
     /// The contents of the cache, if there is one.
@@ -245,23 +271,20 @@ async fn save(settings: &Settings, bytes: Bytes, was_failing: bool) -> bool {
     false
 }
 
-fn value_of<T: DeserializeOwned>(content: &Content) -> Result<Arc<T>, FollowError> {
-    parse(&content.keys)
-        .map(Arc::new)
-        .map_err(|error| FollowError::Invalid {
-            key: format!("{}{}", content.prefix, error.key.unwrap_or_default()),
-            message: error.message,
-        })
-}
-
 fn is_outage(error: &FollowError) -> bool {
     matches!(error, FollowError::Store(WatchError::Unavailable(it)) if is_transient(it))
 }
 
-fn updates(client: &Client, prefix: &[u8]) -> Updates {
+fn updates(client: &Client, settings: &Settings) -> Updates {
+    let prefix = settings.prefix.as_bytes();
+    let (key, range_end) = if settings.is_one_key {
+        (Bytes::copy_from_slice(prefix), Bytes::new())
+    } else {
+        (range_start(prefix), prefix_end(prefix))
+    };
     let request = WatchCreateRequest {
-        key: range_start(prefix),
-        range_end: prefix_end(prefix),
+        key,
+        range_end,
         progress_notify: true,
         ..Default::default()
     };

@@ -347,3 +347,110 @@ fn a_lock_passes_on_when_it_is_dropped_deleted_or_released() {
         acquire().await.expect_err("the Lock service holds it");
     });
 }
+
+#[test]
+fn a_lock_neither_breaks_nor_wakes_the_config_around_it() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let client = mesh.client(0);
+        let written = client.keys().put("a/n", "1").await.unwrap();
+        let _before = client.lock("a/first").await.unwrap();
+        let mut text = client.follow::<Numbers>("a/").await.unwrap();
+        let mut json = client.follow::<Numbers>("a/").json_values().await.unwrap();
+        assert!(text.revision() >= written);
+        client.lock("a/job").await.unwrap().release().await.unwrap();
+        let _after = client.lock("a/job").await.unwrap();
+        let same = client.keys().put("a/n", "1").await.unwrap();
+        for followed in [&mut text, &mut json] {
+            timeout(TTL, followed.changed()).await.unwrap_err();
+            shows(followed, &[("n", 1)]).await;
+            assert_eq!(followed.revision(), same);
+        }
+        client.keys().put("a/n", "hunter2").await.unwrap();
+        let error = until("the error", async || json.error()).await;
+        assert!(!format!("{error} {error:?}").contains("hunter2"));
+        assert_eq!(json.revision(), same);
+    });
+}
+
+#[test]
+fn one_key_is_followed_without_the_keys_that_start_with_it() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let client = mesh.client(0);
+        let keys = client.keys();
+        keys.put("config-old", "{").await.unwrap();
+        let followed = client.follow_key::<Option<Numbers>>("config");
+        let mut followed = followed.await.unwrap();
+        assert_eq!(*followed.current(), None);
+        keys.put("config/x", "{").await.unwrap();
+        keys.put("config", r#"{"n": 4}"#).await.unwrap();
+        timeout(TTL, followed.changed()).await.unwrap();
+        assert_eq!(*followed.current(), Some([("n".to_owned(), 4)].into()));
+        keys.delete("config").await.unwrap();
+        timeout(TTL, followed.changed()).await.unwrap();
+        assert_eq!(*followed.current(), None);
+    });
+}
+
+#[test]
+fn a_cache_does_not_start_a_program_of_another_mesh() {
+    store_sim::run(1, async {
+        let (mut first, mut second) = (Mesh::form(1).await, Mesh::form(1).await);
+        let (own, other, dir) = (first.client(0), second.client(0), testkit::scratch_dir());
+        let follow = |client: &Client| client.follow::<Numbers>("a/").cache(dir.path().join("a"));
+        let written = own.keys().put("a/n", "4").await.unwrap();
+        follow(&own).await.unwrap();
+        first.kill(0);
+        second.kill(0);
+        follow(&other).await.unwrap_err();
+        let cached = follow(&own).await.unwrap();
+        assert_eq!((cached.current()["n"], cached.revision()), (4, written));
+    });
+}
+
+#[test]
+fn a_put_can_have_a_condition_and_a_ttl() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let client = mesh.client(0);
+        let put = |value| client.keys().put_with("k", value);
+        let first = put("1").if_absent().await.unwrap().unwrap();
+        assert_eq!(put("2").if_absent().ttl(LONG).await, Ok(None));
+        assert!(client.lease_leases().await.unwrap().leases.is_empty());
+        let second = put("3").if_revision(first).ttl(TTL).await.unwrap();
+        assert_eq!(put("4").if_revision(first).await, Ok(None));
+        sleep(TTL / 2).await;
+        let entry = client.keys().entry("k").await.unwrap().unwrap();
+        assert_eq!(
+            (&entry.value[..], Some(entry.mod_revision)),
+            (&b"3"[..], second)
+        );
+        sleep(TTL).await;
+        assert_eq!(client.keys().get("k").await, Ok(None));
+    });
+}
+
+#[test]
+fn try_lock_leaves_the_queue_and_never_calls_a_free_lock_busy() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let client = mesh.client(0);
+        let held = client.try_lock("l").await.unwrap().expect("it is free");
+        for wait in [Duration::ZERO, LONG] {
+            assert!(client.try_lock("l").wait(wait).await.unwrap().is_none());
+            assert_eq!(client.keys().list("l/").await.unwrap().len(), 1);
+            assert_eq!(client.lease_leases().await.unwrap().leases.len(), 1);
+        }
+        let waiting = tokio::spawn(client.try_lock("l").wait(LONG).into_future());
+        sleep(TTL).await;
+        held.release().await.unwrap();
+        let next = waiting.await.unwrap().unwrap().expect("it was released");
+        next.release().await.unwrap();
+
+        mesh.machine(0).set_paused(true);
+        let hung = timeout(2 * LONG, client.try_lock("l")).await;
+        hung.expect("the wait is bounded").unwrap_err();
+        mesh.machine(0).set_paused(false);
+    });
+}
