@@ -279,9 +279,35 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
+    use testkit::Ca;
+    use tls::{PemSource, TlsFiles};
     use tokio::sync::oneshot;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_mesh_is_named_by_its_login_its_ca_or_its_hosts() {
+        let client = |endpoint: &str, ca: Option<&str>| {
+            let files = ca.map(|pem| TlsFiles {
+                identity: None,
+                trusted_ca: Some(PemSource::inline("ca", "test", pem)),
+            });
+            let options = ClientOptions {
+                tls: files.map(|it| Dialer::tls(it).unwrap()),
+                ..ClientOptions::default()
+            };
+            Client::new([endpoint], options).unwrap()
+        };
+        let names = |endpoint, ca| client(endpoint, ca).mesh_names();
+        let cas = [Ca::new("mesh"), Ca::new("mesh")];
+        let [own, other] = cas.each_ref().map(|it| Some(it.pem()));
+        assert_eq!(names("127.0.0.1:1", own), names("127.0.0.2:1", own));
+        assert_ne!(names("127.0.0.1:1", own), names("127.0.0.1:1", other));
+        assert_eq!(names("127.0.0.1:1", None), names("127.0.0.1:2", None));
+        assert_ne!(names("127.0.0.1:1", None), names("127.0.0.2:1", None));
+        let login = || client("127.0.0.1:1", own).with_trust_domain(TrustDomain::generate());
+        assert_ne!(login().mesh_names(), login().mesh_names());
+    }
 
     #[tokio::test]
     async fn the_task_ends_with_the_last_watcher() {
