@@ -390,6 +390,8 @@ fn the_largest_change(mesh: &Mesh) {
     mesh.skein(&["put", "big/.env", "kept"]).ok();
     assert_stderr(apply("--prefix / --prune"), 2, "one application");
     assert_stderr(apply("--prefix big/ --prune"), 3, "hidden");
+    let preview = apply("--prefix big/ --dry-run -o json").ok().json();
+    assert_eq!(preview["policies_checked"], true);
     assert_eq!(apply("--prefix big/ -o json").ok().json()["created"], 8);
     assert_eq!(stored(mesh, "shop/"), "key=safe");
 }

@@ -128,7 +128,12 @@ pub async fn predict(store: &Client, request: &CommitRequest) -> Result<Predicti
     if request.writes.is_empty() {
         return Ok(Prediction::Accepted);
     }
-    let call = |channel| async move { PreviewsClient::new(channel).check(request.clone()).await };
+    let call = |channel| async move {
+        let mut previews = PreviewsClient::new(channel);
+        // 0.5 would reject a large request for its size, before it finds the method unknown.
+        previews.check(CommitRequest::default()).await?;
+        previews.check(request.clone()).await
+    };
     let response = match Box::pin(store.read(call)).await {
         Ok(response) => response.into_inner(),
         Err(ClientError::Answered { code, message }) if is_unknown_method(code, &message) => {

@@ -24,13 +24,14 @@ pub(super) enum Requirement {
 }
 
 /// Path prefixes of the methods that authorize each message themselves.
-const AUTHORIZED_PER_MESSAGE: [&str; 11] = [
+const AUTHORIZED_PER_MESSAGE: [&str; 12] = [
     "/etcdserverpb.KV/",
     "/etcdserverpb.Watch/",
     "/etcdserverpb.Lease/LeaseGrant",
     "/etcdserverpb.Lease/LeaseRevoke",
     "/keyspb.KeyChanges/Commit",
     "/keyspb.Keys/Commit",
+    "/keyspb.Previews/Check",
     "/skein.change.v1.Changes/Apply",
     "/skein.change.v1.Proposals/Submit",
     "/skein.v1.Config/Apply",

@@ -87,6 +87,8 @@ fn a_reader_can_preview_but_learns_nothing_about_other_keys() {
         root.put("rival", &long).await;
         assert_eq!(preview("r/a", &long).await.unwrap(), unchecked);
         assert!(preview("r/a", "{").await.unwrap().refusal.contains("`r/a`"));
+        let anonymous = Session::anonymous(node);
+        assert!(anonymous.preview(request([])).await.is_err());
         for key in ["rival", "w/a", "/skein/new"] {
             assert_denied(preview(key, "{").await);
         }
