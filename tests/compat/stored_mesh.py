@@ -4,7 +4,7 @@
 # summary: The data directories, login and backup of a released mesh with the built-in CA still work
 # needs: root ip unshare nsenter curl openssl faketime
 # takes: 1m
-"""Starts this build on the oldest and the latest tests/compat/*/mesh.tar.xz.
+"""Starts this build on the oldest and the latest tests/compat/*/mesh.tar.xz, and on that of 0.4 for the teams guide.
 
 The machines' clocks are set to a fixed time after the recording, so the result does not depend on today's date.
 """
@@ -19,6 +19,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+import teams_guide
 from harness.checks import check, check_equal, confirm, eventually, passed, until
 from harness.hosts import Host
 from harness.machines import Machine
@@ -28,6 +29,8 @@ from shop import HERE, SITE, Shop, check_policy, web_calls_api
 
 # By then the certificates of the nodes, the login, the services and `tls: internal` have expired.
 AGE_SECONDS = 90 * 24 * 3600
+# The last release without a boundary between namespaces.
+TEAMS_RELEASE = "0.4"
 LEASE, LEASE_SECONDS = 7, 10**9
 CLERK = "--user=clerk:clerk-password"
 # Commands, and the field of their JSON that must stay the same. A backup holds the first group.
@@ -187,6 +190,10 @@ def check_changes(shop: Shop) -> None:
     confirm(shop.laptop.attempt("skein", "get", "stock/leased").returncode == 4, "the lease still owns its key")
     shop.skein("config", "rollback", "--yes", "--wait=60s")
     confirm(all(visit(shop, it, "/edition") == "first" for it in shop.mesh.nodes), "a recorded version is restored")
+
+
+def check_token(shop: Shop) -> None:
+    """Leaves the laptop logged in as a viewer."""
     viewer = shop.laptop.json("login", "--token-file=token", "--context=viewer", "--name=viewer")
     confirm(viewer["role"] == "viewer", "a recorded token is accepted")
 
@@ -210,6 +217,9 @@ def reopen(box: Sandbox, archive: Path) -> None:
     set_clock(box, [shop.laptop, spare.host, *(it.host for it in shop.mesh.nodes)], recorded["time"] + AGE_SECONDS)
     check_mesh(shop, recorded)
     check_changes(shop)
+    if archive.parent.name == TEAMS_RELEASE:
+        teams_guide.follow(shop)
+    check_token(shop)
     check_backup(shop, spare, recorded)
 
 
@@ -223,7 +233,7 @@ def main() -> None:
         archives = sorted(HERE.glob("*/mesh.tar.xz"))
         check(archives, "no mesh is recorded")
         if not options.all:
-            del archives[1:-1]
+            archives[1:-1] = [it for it in archives[1:-1] if it.parent.name == TEAMS_RELEASE]
         # Each needs namespaces of its own.
         sys.exit(any([subprocess.call([sys.executable, __file__, it]) for it in archives]))
     with sandbox(isolated=True) as box:

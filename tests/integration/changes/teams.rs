@@ -227,7 +227,7 @@ fn a_team_uses_nothing_outside_its_namespace_without_consent() {
     ));
     blog.apply(&route("pay/psp"), "--wait").ok();
     assert!(is_listed());
-    mesh.apply("{kind: Defaults}");
+    mesh.apply("{kind: Defaults, edition: v0.5}");
     blog.deploy("own", "").ok();
     assert_reports(blog.run("config rollback"), 3, "not shared");
     assert_reports(blog.apply(&route("pay/psp"), "--dry-run"), 3, "not shared");
@@ -258,6 +258,110 @@ fn a_team_uses_nothing_outside_its_namespace_without_consent() {
         "{{kind: Defaults, namespaces: [{{name: blog, node_upstreams: ['{address}']}}]}}"
     ));
     until("the grant applies", || status() == 200);
+}
+
+#[test]
+fn no_way_of_writing_drops_the_edition_or_a_restriction_without_naming_it() {
+    const KEY: &str = "/skein/config/default/Defaults/default";
+    let mesh = Mesh::start(1);
+    let run = |line: &str| mesh.skein(&words(line));
+    let stored = || run(&format!("get {KEY}")).ok().stdout;
+    let granted = "{kind: Defaults, edition: v0.4, namespaces: [{name: shop, ports: [81]}]}";
+    let partial = "{kind: Defaults, trusted_hops: 0}";
+    let assert_kept = |edition: &str| {
+        let stored = stored();
+        assert!(
+            stored.contains(r#""namespaces":[{"name":"shop"}]"#),
+            "{stored}"
+        );
+        assert_eq!(stored.contains("v0.4"), edition == "v0.4", "{stored}");
+    };
+    mesh.apply(LISTENER);
+
+    // An unconfirmed entry is undone completely.
+    mesh.try_apply(granted, &["--confirm-within=1h", "--accept-impact"])
+        .ok();
+    run("rollout abort").ok();
+    run(&format!("get {KEY}")).exits(4);
+
+    let removals: [&dyn Fn() -> CommandOutput; 4] = [
+        &|| mesh.try_apply(partial, &[]),
+        &|| run("config delete defaults default"),
+        &|| mesh.try_apply(LISTENER, &["--owner=git", "--prune"]),
+        &|| run(&format!("put {KEY} {{}}")),
+    ];
+    for remove in removals {
+        mesh.try_apply(granted, &["--owner=git"]).ok();
+        remove().ok();
+        assert_kept("v0.4");
+        let versions = || run("config history -o json").ok().json()["total"].take();
+        let before = versions();
+        remove().ok();
+        assert_eq!(versions(), before);
+    }
+    assert_reports(run(&format!("del {KEY}")), 3, "lift the restrictions");
+    run("config rollback 1").ok();
+    assert_kept("the first");
+
+    let lifted = "{kind: Defaults, edition: v0.4, namespaces: [{name: shop, restricted: false}]}";
+    let refused = mesh.try_apply(lifted, &["--rollout"]).exits(1);
+    let report = refused.stdout + &refused.stderr;
+    for text in ["no longer restricted", "from v0.5 to v0.4"] {
+        assert!(report.contains(text), "{report}");
+    }
+    mesh.apply(lifted);
+    mesh.apply(partial);
+    assert!(!stored().contains("shop"));
+    run(&format!("del {KEY}")).ok();
+}
+
+#[test]
+fn an_owner_withdraws_a_cluster_that_another_team_uses() {
+    let mesh = SecureMesh::start(1);
+    let (blog, pay) = (Team::add(&mesh, "blog"), Team::add(&mesh, "pay"));
+    let upstream = Upstream::start("psp", (Ipv4Addr::LOCALHOST, 0));
+    let address = upstream.address;
+    mesh.apply(&format!(
+        "[{LISTENER}, {{kind: Defaults, namespaces: [{{name: pay, node_upstreams: ['{address}']}}]}}]"
+    ));
+    let share = |namespaces: &str| {
+        let cluster = format!(
+            "{{kind: Cluster, namespace: pay, name: psp, endpoints: ['{address}'], \
+             edge_namespaces: [{namespaces}]}}"
+        );
+        pay.apply(&cluster, "--wait").ok()
+    };
+    let statuses = || {
+        let listener = mesh.nodes[0].address(8080);
+        ["/pay", "/"].map(|path| get(listener, "blog.test", path).unwrap().status)
+    };
+    share("");
+    share("blog");
+    let host = "{kind: VirtualHost, namespace: blog, name: web, domains: [blog.test], \
+                routes: [{match: {path: /pay}, to: pay/psp}, {respond: {status: 200}}]}";
+    blog.apply(host, "--wait").ok();
+    assert_eq!(statuses(), [200, 200]);
+
+    let report = share("").stdout;
+    assert!(report.contains("withdrawn from `blog`"), "{report}");
+    assert_eq!(statuses(), [503, 200]);
+    assert!(share("").stdout.contains("unchanged"));
+    assert!(
+        mesh.skein(&["doctor"])
+            .stdout
+            .contains("pay/psp is not shared")
+    );
+    share("blog");
+    assert_eq!(statuses(), [200, 200]);
+    pay.run("config rollback 2 --wait").ok();
+    assert_eq!(statuses(), [503, 200]);
+
+    // Stages would revert it for the requests that it is meant to fail.
+    share("blog");
+    mesh.apply("{kind: RolloutPolicy, stage_by_default: true, bake: 1h}");
+    assert_eq!(statuses(), [200, 200]);
+    share("");
+    assert_eq!((statuses(), pay.rollout()), ([503, 200], Value::Null));
 }
 
 #[test]

@@ -220,6 +220,9 @@ fn an_older_directory_gets_edition_v0_5_unless_the_user_names_one() {
     let host = stored("virtualhost serve");
     assert!(host.contains("websocket"));
     project.apply(&host.replace('*', "edited.test"), "--wait");
+    project
+        .run("del /skein/config/default/Defaults/default")
+        .ok();
     project.apply("kind: Defaults\nroute_timeout: 7s\n", "--wait");
     project.apply("kind: RolloutPolicy\nstage_by_default: true\n", "--wait");
     stop(site);

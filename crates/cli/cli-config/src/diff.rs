@@ -179,7 +179,9 @@ impl Diff {
             let id = ResourceId::from_key(&key).ok_or_else(|| {
                 CommandError::failed(format!("{key} has an unknown kind; upgrade this command"))
             })?;
-            changes.push(Change::between(reference_to(&id), Some(before), None)?);
+            let rest = kept_of_deleted(&id, before).map(|it| it.redacted_json());
+            let after = rest.as_deref();
+            changes.push(Change::between(reference_to(&id), Some(before), after)?);
         }
         Ok(changes)
     }
@@ -209,14 +211,26 @@ impl Diff {
             .clone()
             .with_owner(owner)
             .with_fault_starts_of(before);
-        let secret = before.filter(|_| resource.kind() == Kind::Secret);
-        Ok(
-            match secret.and_then(|it| parse_value(&resource.key(), it).ok()) {
+        let stored = || parse_value(&resource.key(), before?).ok();
+        Ok(match resource.kind() {
+            Kind::Secret => match stored() {
                 Some(secret) => resource.with_key_of(&secret).with_values_of(&secret),
                 None => resource,
             },
-        )
+            Kind::Defaults | Kind::Cluster | Kind::Service => match stored() {
+                Some(stored) => resource.keeping(&stored),
+                None => resource,
+            },
+            _ => resource,
+        })
     }
+}
+
+/// Deleting the Defaults leaves their edition and the restricted namespaces.
+fn kept_of_deleted(id: &ResourceId, stored: &[u8]) -> Option<Resource> {
+    let defaults = (id.kind == Kind::Defaults).then(|| parse_value(&id.key(), stored));
+    let rest = Resource::empty_defaults().keeping(&defaults?.ok()?);
+    (rest != Resource::empty_defaults()).then_some(rest)
 }
 
 fn owner_of(stored: &[u8]) -> Option<Name> {

@@ -6,8 +6,11 @@
 //! history, but never writes to the store.
 
 mod canonical;
+#[cfg(test)]
+mod less_permission;
 mod older_agents;
 mod overtaking;
+mod protections;
 mod recording;
 mod wide_delete;
 
@@ -28,6 +31,7 @@ use store_server::{Admission, AdmissionError, Admitted, ChangeContext, KeyRules}
 use tokio::sync::watch;
 use tonic::Extensions;
 
+use crate::admission::protections::Protections;
 use crate::admission::recording::Recording;
 use crate::cache::ConfigCache;
 use crate::history::{Author, ChangeRequest, Delivery, Retention};
@@ -85,7 +89,7 @@ impl ConfigAdmission {
             retention: Retention::new(u64::MAX),
         };
         let command = seal::seal_secrets(&self.keys, image, command, Purpose::DryRun)?;
-        let branches = self.validate(image, &command, request)?;
+        let Prepared { command, branches } = self.validate(image, command, request)?;
         let mut must_wait = None;
         let is_version = match recording.history(&command, &branches) {
             Err(refusal) if refusal.message.starts_with(control_api::MUST_WAIT) => {
@@ -185,8 +189,7 @@ impl ConfigAdmission {
         let admit = |command| -> Result<Prepared, AdmissionError> {
             let command = seal::seal_secrets(&self.keys, image, command, Purpose::Store)?;
             let command = canonical::start_faults(image, command, SystemTime::now());
-            let branches = self.validate(image, &command, request)?;
-            Ok(Prepared { command, branches })
+            self.validate(image, command, request)
         };
         // Values nearly always arrive in canonical form, so rewrite them only after a rejection.
         admit(command.clone()).or_else(|refusal| match canonical::rewrite(&self.keys, command) {
@@ -196,32 +199,51 @@ impl ConfigAdmission {
         })
     }
 
-    /// Returns the success branch and, for a transaction, the failure branch.
+    /// Validates the success branch and, for a transaction, the failure branch.
     fn validate(
         &self,
         image: &Image,
-        command: &Command,
+        mut command: Command,
         request: &ChangeRequest,
-    ) -> Result<Vec<Branch>, AdmissionError> {
-        check_versions(image, command)?;
-        check_downgrade(image, command)?;
-        check_registrations(command)?;
-        let branches = match command {
+    ) -> Result<Prepared, AdmissionError> {
+        check_versions(image, &command)?;
+        check_downgrade(image, &command)?;
+        check_registrations(&command)?;
+        let written = match &command {
             Command::Put(put) => vec![vec![Op::Put(put.clone())]],
             Command::Delete(delete) => vec![vec![Op::Delete(delete.clone())]],
             Command::Txn(txn) => vec![txn.success.clone(), txn.failure.clone()],
             _ => Vec::new(),
         };
-        let validate = |ops| self.validate_branch(image, ops, request);
-        branches.into_iter().map(validate).collect()
+        let (protections, mut branches) = (Protections::new(image, request), Vec::new());
+        for mut ops in written {
+            protections.keep(&mut ops);
+            branches.push(self.validate_branch(image, ops, request, &protections)?);
+        }
+        match (&mut command, &branches[..]) {
+            (Command::Txn(txn), [success, failure]) => {
+                txn.success.clone_from(&success.ops);
+                txn.failure.clone_from(&failure.ops);
+            }
+            (Command::Put(put), [only]) => {
+                if let [Op::Put(completed)] = &only.ops[..] {
+                    put.clone_from(completed);
+                }
+            }
+            _ => {}
+        }
+        // A withdrawal adds a field.
+        check_versions(image, &command)?;
+        Ok(Prepared { command, branches })
     }
 
     /// Validates the state that `ops` would produce from the committed one.
     fn validate_branch(
         &self,
         image: &Image,
-        ops: Vec<Op>,
+        mut ops: Vec<Op>,
         request: &ChangeRequest,
+        protections: &Protections<'_>,
     ) -> Result<Branch, AdmissionError> {
         let delivery = request.delivery;
         let mut newest = self.cache.at_least(image);
@@ -243,6 +265,10 @@ impl ConfigAdmission {
         let config = after.as_ref().map_or(&committed, Validated::resources);
         reject_any(&plugins::admission::check_chunk_writes(image, &ops, config))?;
         if let Some(after) = &after {
+            protections.check_delete(config)?;
+            if protections.withdraw(&mut ops, [&before, after]) {
+                return self.validate_branch(image, ops, request, protections);
+            }
             reject_any(&plugins::admission::check_config(image, &before, after))?;
             let edition = edition::of(image, config);
             let peers = self.nodes.as_ref().map(|it| it.1.borrow().clone());

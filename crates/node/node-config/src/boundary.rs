@@ -29,7 +29,6 @@ pub(crate) fn check(
     let mut errors = Vec::new();
     // A rollback restores a config that the nodes have run before.
     if !request.delivery.is_rollback() {
-        errors.extend(after.unshared_since(before));
         errors.extend(changed.iter().filter_map(|it| own_port_error(it.0, nodes)));
     }
     // An earlier version may predate the edition or a revoked grant, but the running one does not.

@@ -12,6 +12,7 @@ pub mod boundary;
 pub mod cache;
 pub mod edition;
 pub mod history;
+pub mod kept;
 pub mod key_policy;
 pub mod persist;
 pub mod plugins;

@@ -6,7 +6,6 @@ pub use crate::kind::authorization::RULES_MAX;
 pub use crate::kind::dependency::Dependency;
 pub use crate::kind::secret::header_dependencies;
 pub use crate::kind::service::port::DeclaredPort;
-pub use crate::kind::virtual_host::may_serve;
 pub use crate::kind::virtual_host::service_hosts::{domains, is_service_host, service_of};
 pub use crate::matching::table::RouteTable;
 pub use crate::matching::value::encoded;

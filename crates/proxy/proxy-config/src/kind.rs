@@ -5,6 +5,7 @@
 
 pub(crate) mod authorization;
 pub(crate) mod cluster;
+mod consent;
 pub(crate) mod context;
 pub(crate) mod defaults;
 pub(crate) mod dependency;

@@ -21,4 +21,5 @@ pub(crate) mod selection;
 pub(crate) mod services;
 pub(crate) mod set;
 pub(crate) mod since;
+mod teams;
 mod upstreams;

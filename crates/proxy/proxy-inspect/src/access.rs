@@ -10,6 +10,7 @@ mod comparison;
 mod examples;
 mod filters;
 mod findings;
+mod namespaces;
 mod paths;
 mod requests;
 mod sites;
@@ -23,11 +24,12 @@ use proxy_config::compiled::Edition;
 use findings::Findings;
 pub use findings::{Opening, STEPS_MAX};
 
-/// Like [`opened_in`], for a mesh whose first edition is unknown. Deleting `edition` counts as a
-/// return to the oldest.
+/// Like [`opened_in`], for files that are applied to a mesh whose first edition is unknown. Naming
+/// an edition for the first time counts as lowering it only if it is the oldest.
 pub fn opened(before: &ConfigSet, after: &ConfigSet) -> Vec<Opening> {
-    let first_edition = before.edition().map_or(Edition::LATEST, |_| Edition::V0_2);
-    opened_in(first_edition, before, after)
+    let named = after.edition().filter(|it| *it > Edition::V0_2);
+    let after = after.keeping_defaults_of(before);
+    opened_in(named.unwrap_or(Edition::LATEST), before, &after)
 }
 
 /// What `after` allows and `before` did not, in a mesh that started with `first_edition`. Lost
@@ -35,6 +37,7 @@ pub fn opened(before: &ConfigSet, after: &ConfigSet) -> Vec<Opening> {
 pub fn opened_in(first_edition: Edition, before: &ConfigSet, after: &ConfigSet) -> Vec<Opening> {
     let changed = Vec::from_iter(after.changed_since(before));
     let mut findings = Findings::default();
+    namespaces::compare(first_edition, before, after, &mut findings);
     transport::compare(first_edition, before, after, &changed, &mut findings);
     calls::compare(before, after, &changed, &mut findings);
     requests::compare(before, after, &changed, &mut findings);

@@ -235,7 +235,8 @@ upstream-tls:
         certificate: { certificate_chain: $chain_file, private_key: $key_file }
         minimum_version: TLSv1_3
         alpn: [http/1.1]
-    Cluster/pinned: { endpoints: [$app], tls: { pinned_sha256: [$pin] }, edge_namespaces: [blog] }
+    Cluster/pinned:
+      { endpoints: [$app], tls: { pinned_sha256: [$pin] }, edge_namespaces: [blog], withdrawn_namespaces: [wiki] }
     VirtualHost/site: { <<: *site, routes: [{ match: { path: /pinned }, to: pinned }, { to: app }] }
   requests: [{}, { path: /pinned }]
 
@@ -519,7 +520,9 @@ defaults:
       escaped_slashes: keep
       lenient_urls: true
       traffic_sample: true
-      namespaces: [{ name: blog, ports: [8443], node_upstreams: [$sink], hosts: [blog.test] }]
+      namespaces:
+        - { name: blog, ports: [8443], node_upstreams: [$sink], hosts: [blog.test], skip_filters: [compress] }
+        - { name: tools, restricted: false }
     VirtualHost/site: { <<: *office, listeners: [web] }
   again: [Defaults.edition]
   requests:
@@ -623,6 +626,7 @@ services:
       egress: [$sink]
       keys: true
       edge_namespaces: [shop]
+      withdrawn_namespaces: [wiki]
       upgrades: [websocket]
       balance: round_robin
       limits: { requests: 99 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use control_api::v1;
 use model::ConfigRevision;
 use node_config::history::{self, Access, Action, Delivery, Difference};
+use node_config::kept::Kept;
 use node_trust::secrets::data_keys::DataKeys;
 use node_trust::secrets::seal::prepare_secret;
 use node_trust::secrets::values::{assume_unchanged, keep_unchanged};
@@ -116,7 +117,17 @@ impl DesiredState {
     }
 
     pub(super) fn plan(&self, image: &Image, keys: &DataKeys) -> Result<Plan, Status> {
-        let mut plan = Plan::default();
+        self.plan_ending(image, keys, None)
+    }
+
+    /// The same for a change that may replace the version of the active roll-out.
+    pub(super) fn plan_ending(
+        &self,
+        image: &Image,
+        keys: &DataKeys,
+        ends_rollout: Option<ConfigRevision>,
+    ) -> Result<Plan, Status> {
+        let (mut plan, kept) = (Plan::default(), Kept::new(image, ends_rollout));
         for (key, (id, after)) in &self.0 {
             let kv = image.get(key.as_bytes());
             plan.compares.push(Compare {
@@ -125,8 +136,8 @@ impl DesiredState {
                 target: CompareTarget::Mod(kv.map_or(0, |kv| kv.mod_revision)),
             });
             let before = kv.map(|kv| kv.shared_value());
-            let after = after
-                .clone()
+            let after = kept
+                .resource(id, after.clone())
                 .map(|after| after.with_fault_starts_of(before.as_deref()))
                 .map(|after| prepare_secret(keys, after, before.as_deref()));
             let after = after.transpose();

@@ -46,6 +46,7 @@ impl Review<'_> {
             .warnings_since(self.before, &touched, environment);
         all.extend(self.after.rotation_warnings_since(self.before));
         all.extend(self.after.detachment_warnings_since(self.before));
+        all.extend(self.after.withdrawal_warnings_since(self.before));
         all.extend(self.plain_text_warnings());
         all.extend(match self.is_manual {
             true => manual_changes::of_owned(self.changes),

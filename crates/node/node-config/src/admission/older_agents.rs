@@ -4,7 +4,8 @@
 //! a resource, and so send a new port's calls to the default port, or miss a deny rule. New
 //! Settings are held back too, because its instances would start without them, and so is a new
 //! edition, or a team's entry, with which it would miss every later change of the Defaults. An
-//! address in `to` waits as well, because the agent would keep forwarding to the previous target.
+//! address in `to` and a withdrawn Cluster wait as well, because the agent would keep forwarding to
+//! the previous target.
 
 use mesh_gossip::{Liveness, Peers};
 use model::Version;
@@ -49,7 +50,11 @@ pub(super) fn check(peers: &Peers, image: &Image, ops: &[Op]) -> Vec<Diagnostic>
             errors.extend(newer_than(version, &key, &put.value));
         } else if kind == Some(Kind::Defaults) && is_known() {
             let newer = newer_than(version, &key, &put.value).into_iter();
-            errors.extend(newer.filter(|it| ["edition", "namespaces"].contains(&&*it.path)));
+            let waits = |path: &str| path == "edition" || path.starts_with("namespaces");
+            errors.extend(newer.filter(|it| waits(&it.path)));
+        } else if kind == Some(Kind::Cluster) && is_known() {
+            let newer = newer_than(version, &key, &put.value).into_iter();
+            errors.extend(newer.filter(|it| it.path.starts_with("withdrawn_namespaces")));
         } else if matches!(kind, Some(Kind::VirtualHost | Kind::Listener)) && is_known() {
             errors.extend(newer_addresses(version, &key, &put.value));
         }

@@ -132,8 +132,17 @@ impl Overtaking<'_> {
         let (Ok(before), Ok(after)) = (link(&self.branch.before), link(&self.branch.after)) else {
             return false;
         };
+        // A revert would leave what a team has written under a staged entry unrestricted.
+        let needs_staged_entry = self
+            .differences
+            .iter()
+            .filter_map(Difference::id)
+            .any(|id| {
+                let namespace = &id.name.namespace;
+                self.branch.before.restricts(namespace) && !before.resources().restricts(namespace)
+            });
         plugins::admission::check_config(self.image, &before, &after).is_empty()
             && (self.request.delivery.is_rollback()
-                || after.hosts_exposed_since(&before).is_empty())
+                || (!needs_staged_entry && after.hosts_exposed_since(&before).is_empty()))
     }
 }

@@ -56,7 +56,15 @@ pub(crate) fn is_staged(change: &Proposed<'_>) -> bool {
     let Delivery::Default { rollout, .. } = change.delivery else {
         return false;
     };
-    (rollout || policy(change).stage_by_default) && changed(change).next().is_some()
+    // Stages would refuse or revert a withdrawal for the requests that it is meant to fail.
+    let is_required = || !changed(change).all(|id| only_withdraws(change, &id));
+    (rollout || (policy(change).stage_by_default && is_required()))
+        && changed(change).next().is_some()
+}
+
+fn only_withdraws(change: &Proposed<'_>, id: &ResourceId) -> bool {
+    let versions = change.after.resource(id).zip(change.before.resource(id));
+    versions.is_some_and(|(new, old)| new.only_withdraws_from(old))
 }
 
 /// Whether the policy requires stages, which only an administrator may then skip.

@@ -216,6 +216,13 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-since" = "0.5"))]
     pub edge_namespaces: Vec<Name>,
+    /// The namespaces whose routes to the Cluster fail. Skein adds one that is removed from
+    /// `edge_namespaces` while in use, and keeps it until it is listed there again.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-since" = "0.6"))]
+    pub withdrawn_namespaces: Vec<Name>,
 }
 
 impl ResourceKind for ClusterSpec {
@@ -270,6 +277,7 @@ impl ResourceKind for ClusterSpec {
             overprovisioning_factor,
             ref headers,
             edge_namespaces: _,
+            withdrawn_namespaces: _,
         } = *self;
         let name = context.resource.name();
         let inherited = &CompiledDefaults::from_outputs(context.outputs).inherited;

@@ -3,9 +3,9 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 
-use super::ResourceKind;
+use super::{Kind, ResourceKind};
 use crate::kind::resource::{Resource, ResourceId};
 use crate::policy::edition::Edition;
 use crate::value::name::{Reference, ResourceName};
@@ -32,6 +32,8 @@ pub(crate) struct Outputs {
     pub(crate) by_id: OrdMap<ResourceId, Output>,
     /// The edition that they were compiled in, unless the Defaults name one.
     pub(crate) first_edition: Edition,
+    /// Each Cluster or Service, with each namespace that its owner has withdrawn it from.
+    pub(crate) withdrawn: OrdSet<(ResourceId, Arc<str>)>,
 }
 
 impl Outputs {
@@ -61,6 +63,14 @@ impl CompileContext<'_> {
     ) -> Option<Arc<K::Compiled>> {
         self.outputs
             .get::<K>(&reference.resolve(self.resource.namespace()))
+    }
+
+    /// What `reference` refers to, if its owner has withdrawn it from this resource's namespace.
+    pub(crate) fn withdrawn(&self, kind: Kind, reference: &Reference) -> Option<ResourceId> {
+        let namespace = self.resource.namespace();
+        let name = reference.resolve(namespace);
+        let pair = (ResourceId { kind, name }, namespace.clone());
+        self.outputs.withdrawn.contains(&pair).then_some(pair.0)
     }
 
     /// This resource's own latest output.

@@ -41,7 +41,7 @@ const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct DefaultsSpec {
     /// The release whose defaults the mesh follows.
     ///
-    /// Default: the release that was running when the first config was applied.
+    /// Default: the current one, at first the release that was running when the first config was applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub edition: Option<Edition>,
@@ -170,7 +170,8 @@ pub struct DefaultsSpec {
     #[schemars(extend("x-since" = "0.3"))]
     pub traffic_sample: Option<bool>,
     /// The namespaces of teams, and what each may use outside its own. With edition v0.5, a writer
-    /// who is limited to a namespace needs an entry here to connect to any address.
+    /// who is limited to a namespace needs an entry here to connect to any address. A removed entry
+    /// stays, without its grants.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -354,7 +355,7 @@ impl CompiledDefaults {
             drain_timeout: or(drain_timeout, built_in.drain_timeout),
             tracing: tracing.map(Arc::new),
             traffic_sample: traffic_sample.unwrap_or(built_in.traffic_sample),
-            grants: namespaces.clone(),
+            grants: Vec::from_iter(namespaces.iter().filter(|it| it.is_restricted()).cloned()),
         };
         Self {
             settings,

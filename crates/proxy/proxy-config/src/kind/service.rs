@@ -108,6 +108,13 @@ pub struct ServiceSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub edge_namespaces: Option<Vec<Name>>,
+    /// The namespaces whose routes to the Service fail. Skein adds one that is removed from
+    /// `edge_namespaces` while in use, and keeps it until it is listed there again.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-since" = "0.6"))]
+    pub withdrawn_namespaces: Vec<Name>,
     /// The allowed HTTP upgrades of calls from other services, unless their route lists its own.
     ///
     /// Default: `[websocket]`.

@@ -329,13 +329,6 @@ pub(crate) fn attaches(resource: &Resource, listener: &ResourceName) -> bool {
     }
 }
 
-/// Whether `listener` is an http listener that serves the virtual host `host` on some node.
-pub fn may_serve(listener: &Resource, host: &Resource) -> bool {
-    matches!(&listener.spec, Spec::Listener(spec) if spec.is_http())
-        && attaches(host, &listener.name())
-        && may_overlap(listener.nodes(), host.nodes())
-}
-
 fn check_listener_is_http(_: &Resource, listener: &Resource) -> Option<String> {
     let is_http = matches!(&listener.spec, Spec::Listener(spec) if spec.is_http());
     let id = listener.id();

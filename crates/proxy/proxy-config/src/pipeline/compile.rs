@@ -10,6 +10,7 @@ mod routers;
 mod secret_headers;
 mod services;
 pub(crate) mod warnings;
+mod withdrawal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -319,6 +320,7 @@ fn project(
         touched: &linked.changed_since(before),
     };
     projection.clusters(&mut config);
+    projection.withdrawn_clusters(&mut config);
     projection.virtual_hosts(&mut config);
     projection.listeners(&mut config);
     projection.services(&mut config);

@@ -128,6 +128,18 @@ impl Linked {
         self.index.referrers(id)
     }
 
+    /// What `resource` refers to although the owner has withdrawn it.
+    pub(crate) fn withdrawn_targets(&self, resource: &Resource) -> BTreeSet<ResourceId> {
+        let (withdrawn, namespace) = (&self.outputs.withdrawn, resource.namespace());
+        if withdrawn.is_empty() {
+            return BTreeSet::new();
+        }
+        let targets = resource.spec.references(namespace).into_iter();
+        (targets.map(|it| it.target))
+            .filter(|it| withdrawn.contains(&(it.clone(), namespace.clone())))
+            .collect()
+    }
+
     pub(crate) fn warnings(&self) -> Vec<Diagnostic> {
         let all = self.warnings.values().flat_map(|warnings| warnings.iter());
         all.cloned().chain(self.service_host_warnings()).collect()
@@ -148,9 +160,13 @@ impl Linked {
         for id in changes {
             if let Some(old) = self.applied.resource(id) {
                 trial.index.remove(old);
+                for pair in withdrawals(old) {
+                    trial.outputs.withdrawn.remove(&pair);
+                }
             }
             if let Some(new) = desired.resource(id) {
                 trial.index.insert(new);
+                trial.outputs.withdrawn.extend(withdrawals(new));
             }
             trial.applied.adopt(id, desired);
             trial.outputs.by_id.remove(id);
@@ -262,4 +278,10 @@ impl Linked {
             outputs: &self.outputs,
         }
     }
+}
+
+fn withdrawals(resource: &Resource) -> impl Iterator<Item = (ResourceId, Arc<str>)> {
+    let all = resource.withdrawn_from().iter();
+    all.filter(|it| resource.is_withdrawn_from(it.as_str()))
+        .map(|it| (resource.id(), it.shared().clone()))
 }

@@ -34,9 +34,37 @@ pub struct GrantSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<Authority>,
+    /// The filters of other namespaces' Listeners that its routes may list in `skip_filters`.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-since" = "0.6"))]
+    pub skip_filters: Vec<Name>,
+    /// `false` treats the namespace as if it had never been listed. Removing the entry does not.
+    ///
+    /// Default: `true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.6"))]
+    pub restricted: Option<bool>,
 }
 
 impl GrantSpec {
+    /// An entry that grants nothing.
+    pub(crate) fn bare(name: Name) -> Self {
+        Self {
+            name,
+            ports: Vec::new(),
+            node_upstreams: Vec::new(),
+            hosts: Vec::new(),
+            skip_filters: Vec::new(),
+            restricted: None,
+        }
+    }
+
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.restricted != Some(false)
+    }
+
     pub(crate) fn validate_all(all: &[Self], at: Validator<'_>) {
         at.unique(all.iter().map(|it| &it.name));
         for (index, grant) in all.iter().enumerate() {
@@ -44,6 +72,14 @@ impl GrantSpec {
             at.field("name").reject_if(
                 grant.name == Name::default(),
                 "the writers of `default` control the whole mesh; give the team another namespace",
+            );
+            let lifted = Self {
+                restricted: Some(false),
+                ..Self::bare(grant.name.clone())
+            };
+            at.field("restricted").reject_if(
+                !grant.is_restricted() && *grant != lifted,
+                "grants apply only to a restricted namespace; remove them or this field",
             );
             let mut names = grant.node_upstreams.iter().filter_map(Address::name);
             at.field("node_upstreams").reject_if(

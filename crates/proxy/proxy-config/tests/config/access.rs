@@ -187,17 +187,30 @@ LOGIN | {jwt: {issuer: me, audiences: [a], jwks: {url: 'https://id.test/k'}}} | 
 }
 
 #[test]
-fn deleting_the_edition_returns_to_the_first_one() {
+fn a_lower_edition_is_a_lost_protection_but_an_omitted_one_is_kept() {
     let listener = "{kind: Listener, name: web, bind: ':80', protocol: http}";
     let named = set(&format!(
         "{listener}\n---\n{{kind: Defaults, edition: v0.3}}"
     ));
     let unnamed = set(listener);
     let rows = opened_in(Edition::V0_2, &named, &unnamed);
-    assert!(rows[0].text.contains("forwarded headers") && !rows[0].is_grant);
-    assert_eq!(opened(&named, &unnamed), rows);
+    assert!(rows[0].text.contains("from v0.3 to v0.2") && !rows[0].is_grant);
+    assert!(rows[1].text.contains("forwarded headers") && !rows[1].is_grant);
+    let lowered = crate::with(&named, "{kind: Defaults, edition: v0.2}");
+    assert_eq!(opened(&named, &lowered), rows);
+    assert!(opened(&named, &unnamed).is_empty());
     assert!(opened_in(Edition::V0_3, &named, &unnamed).is_empty());
     assert!(opened(&unnamed, &named).is_empty());
+}
+
+#[test]
+fn lifting_a_restriction_is_a_lost_protection_but_removing_the_entry_is_not() {
+    let listed = set("{kind: Defaults, namespaces: [{name: shop, ports: [81]}]}");
+    let lifted = set("{kind: Defaults, namespaces: [{name: shop, restricted: false}]}");
+    let rows = opened(&listed, &lifted);
+    assert!(rows.len() == 1 && rows[0].subject == "namespace shop" && !rows[0].is_grant);
+    assert!(opened(&listed, &set("{kind: Defaults}")).is_empty());
+    assert!(opened(&lifted, &listed).is_empty());
 }
 
 #[test]

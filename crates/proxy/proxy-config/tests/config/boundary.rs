@@ -3,15 +3,17 @@
 
 use std::collections::BTreeSet;
 
+use proxy_config::compiled::Edition;
 use proxy_config::{Boundary, json_schema, validate_config};
 use serde_json::Value;
 
 use super::*;
 
 const MESH: &str = "[
-{kind: Defaults, namespaces: [{name: pay}, {name: blog, ports: [81], hosts: ['*.blog.pay.test'],
+{kind: Defaults, namespaces: [{name: pay}, {name: blog, ports: [81], hosts: ['*.blog.pay.test'], skip_filters: [compress],
   node_upstreams: ['localhost:3000', 'unix:/run/blog']}]},
-{kind: Listener, name: web, bind: ':80', protocol: http},
+{kind: Listener, name: web, bind: ':80', protocol: http,
+  filters: [{name: office, authorize: {allow: [{client_ips: [10.0.0.0/8]}]}}, {compress: {}}]},
 {kind: Listener, namespace: pay, name: private, bind: ':90', protocol: http},
 {kind: VirtualHost, namespace: pay, name: site, domains: ['*.pay.test'], routes: [{to: psp}]},
 {kind: Cluster, namespace: pay, name: psp, endpoints: ['10.0.0.9:80']},
@@ -47,6 +49,10 @@ Service.instances | Service, ports: [80, {name: b, port: 81, target: 22}], insta
 RouteSpec.to | route to: pay/psp
 RouteSpec.to | route to: {service: pay/api}
 RouteSpec.to | route to: 'LOCALHOST.:8090'
+RouteSpec.skip_filters | route to: pay/open, skip_filters: [office]
+RouteSpec.skip_filters | route to: pay/open, skip_filters: [authorize]
+RouteSpec.skip_filters | route to: pay/open, skip_filters: [added-later]
+RouteSpec.skip_filters | VirtualHost, domains: [blog.test], filters: [{name: office, grpc_web: {}}], routes: [{to: pay/open, skip_filters: [office]}]
 MirrorSpec.to | route to: pay/open, mirror: [{to: pay/psp}]
 MirrorSpec.service | route to: pay/open, mirror: [{service: pay/api}]
 ExtAuthzSpec.cluster | filter ext_authz: {cluster: pay/psp}
@@ -67,9 +73,9 @@ const UNCHECKED: &[(&str, &str)] = &[
         "Metadata.name Metadata.namespace Metadata.labels Metadata.annotations Metadata.owner
         Authorization.service Settings.service EnvFromSpec.secret SecretValueRef.key
         SecretValueRef.secret AuthorizeRuleSpec.name FilterSpec.name RateLimitPlanSpec.name
-        RouteSpec.name RouteSpec.skip_filters RouteSpec.subset MirrorSpec.subset SubsetsSpec.default
+        RouteSpec.name RouteSpec.subset MirrorSpec.subset SubsetsSpec.default
         SubsetsSpec.keys NamedPortSpec.port Service.ports Cluster.edge_namespaces
-        Service.edge_namespaces",
+        Service.edge_namespaces Cluster.withdrawn_namespaces Service.withdrawn_namespaces",
     ),
     (
         "it selects among the nodes, users, callers or requests of its own resource",
@@ -166,6 +172,8 @@ fn what_is_its_own_shared_or_granted_is_accepted() {
         "VirtualHost, domains: [a.blog.pay.test, pay.test], listeners: [default/web], routes: [{to: {service: pay/open}}]",
         "Cluster, endpoints: ['[::1]:3000', 'unix:/run/blog', 'api.test:443', '10.0.0.9:80']",
         "Cluster, service: feed",
+        "route to: pay/open, skip_filters: [compress]",
+        "VirtualHost, domains: [blog.test], filters: [{grpc_web: {}}], routes: [{to: pay/open, skip_filters: [grpc_web]}]",
         "Authorization, allow: [{segments: [pci]}]",
         "Service, instances: [{address: '127.0.0.1:3000'}]",
         "filter wasm: {plugin: default/common, clusters: [pay/open]}",
@@ -215,21 +223,84 @@ fn a_pattern_gives_no_right_to_the_parts_that_others_serve() {
 }
 
 #[test]
-fn a_cluster_stays_shared_while_it_is_used() {
-    let private = "{kind: Cluster, namespace: pay, name: open, endpoints: ['10.0.0.9:80']}";
-    for (before, count) in [
-        (mesh(), 0),
-        (with(&mesh(), &document("route to: pay/open")), 1),
+fn a_route_keeps_skipping_a_filter_but_the_exception_cannot_grow() {
+    let host = document("route match: {path: /a}, to: pay/open, skip_filters: [office]");
+    let before = with(&mesh(), &host);
+    let changed = host.replace("to: pay/open", "respond: {status: 200}");
+    assert_eq!(errors(&before, &changed), [""; 0]);
+    for (old, new) in [
+        ("path:", "path_prefix:"),
+        ("blog.test", "blog.test, b.test"),
     ] {
-        let [old, new] = [&before, &with(&before, private)].map(|it| validate_config(it).unwrap());
-        assert_eq!(new.unshared_since(&old).len(), count);
+        assert_eq!(errors(&before, &host.replace(old, new)).len(), 1, "{new}");
+    }
+}
+
+#[test]
+fn a_withdrawal_fails_only_the_uses_of_that_namespace() {
+    let cluster = "{kind: Cluster, namespace: pay, name: open, endpoints: ['10.0.0.9:80']}";
+    let service = "{kind: Service, namespace: pay, name: open}";
+    for (private, to, kind) in [
+        (cluster, "pay/open", "Cluster"),
+        (service, "{service: pay/open}", "Service"),
+    ] {
+        let host = document(&format!(
+            "VirtualHost, domains: [blog.test], expect: [{{get: /, to: pay/open}}], \
+             routes: [{{match: {{path: /own}}, to: 'a.test:1'}}, {{to: {to}}}]"
+        ));
+        let other =
+            format!("{{kind: VirtualHost, name: x, domains: [x.test], routes: [{{to: {to}}}]}}");
+        let validate = |set: &ConfigSet| validate_config(set).unwrap();
+        let unused = validate(&with(&mesh(), private));
+        assert_eq!(unused.withdrawals_since(&validate(&mesh())), []);
+
+        let shared = with(&mesh(), &format!("[{host}, {other}]"));
+        let mut withdrawn = with(&shared, private);
+        let recorded = validate(&withdrawn).withdrawals_since(&validate(&shared));
+        withdrawn.insert(recorded[0].clone());
+        let stored = shared.resource(&recorded[0].id()).unwrap();
+        let relabelled = recorded[0].clone().with_owner("git".parse().ok());
+        assert!(recorded[0].only_withdraws_from(stored));
+        assert!(
+            !relabelled.only_withdraws_from(stored) && !stored.only_withdraws_from(&recorded[0])
+        );
+        let (old, new) = (validate(&shared), validate(&withdrawn));
+        assert_eq!(new.withdrawals_since(&old), []);
+        assert_eq!(new.withdrawal_warnings_since(&old).len(), 1);
+        assert_eq!(new.foreign_edge_routes_since(&old, Edition::LATEST), []);
+
+        let first = compiled(&shared);
+        let next = |set, previous| {
+            compile(
+                set,
+                &node("n1", &[]),
+                Some(previous),
+                model::ConfigRevision(2),
+            )
+        };
+        let second = next(&withdrawn, &first);
+        let name = format!("blog/withdrawn:{kind}:pay:open");
+        assert_eq!(routed(&second, "blog.test", "/"), Some(name.clone()));
+        for (host, path) in [("blog.test", "/own"), ("x.test", "/")] {
+            assert_eq!(routed(&second, host, path), routed(&first, host, path));
+        }
+        let third = next(&shared, &second);
+        let has_cluster = |it: &Compiled| it.config.clusters.values().any(|it| *it.key == *name);
+        assert!(has_cluster(&second) && !has_cluster(&third));
+        assert_eq!(
+            routed(&third, "blog.test", "/"),
+            routed(&first, "blog.test", "/")
+        );
     }
 }
 
 #[test]
 fn a_teams_listener_serves_no_host_of_another_namespace_that_does_not_name_it() {
     let listed = with(&mesh(), &document("route to: pay/open"));
-    let unlisted = with(&listed, "{kind: Defaults}");
+    let unlisted = with(
+        &listed,
+        "{kind: Defaults, namespaces: [{name: pay, restricted: false}]}",
+    );
     let [old, new] = [&unlisted, &listed].map(|it| validate_config(it).unwrap());
     assert_eq!(new.detachment_warnings_since(&old).len(), 1);
     assert_eq!(new.detachment_warnings_since(&new), []);
@@ -256,6 +327,11 @@ fn a_teams_listener_serves_no_host_of_another_namespace_that_does_not_name_it() 
         };
         assert_eq!(serves("private", "blog.test"), is_served);
         assert!(serves("private", "a.pay.test") && serves("web", "blog.test"));
+        let [listener, host] = ["pay/Listener/private", "blog/VirtualHost/x"].map(|key| {
+            let id = ResourceId::from_key(&format!("/skein/config/{key}")).unwrap();
+            config.resource(&id).unwrap()
+        });
+        assert_eq!(config.may_serve(listener, host), is_served);
         previous = Some(next);
     }
 }

@@ -316,6 +316,7 @@ fn service_gaps(old: &ServiceSpec, new: &ServiceSpec) -> Vec<Gap> {
         egress,
         keys,
         edge_namespaces,
+        withdrawn_namespaces: _,
         upgrades: _,
         balance: _,
         limits: _,

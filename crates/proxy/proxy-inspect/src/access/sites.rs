@@ -6,7 +6,7 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
-use proxy_config::analysis::{RouteTable, domains, is_service_host, may_serve};
+use proxy_config::analysis::{RouteTable, domains, is_service_host};
 use proxy_config::resource::{FilesSpec, ListenerSpec, RouteSpec, Spec, Targets, VirtualHostSpec};
 use proxy_config::{Conditions, ConfigSet, Domain, Kind, RequestPath, Resource, split_host};
 
@@ -49,6 +49,7 @@ impl SiteIndex {
 
 /// A listener with its filters.
 pub(super) struct Entrance<'a> {
+    set: &'a ConfigSet,
     pub(super) resource: &'a Resource,
     pub(super) spec: &'a ListenerSpec,
     pub(super) guards: Vec<Guard>,
@@ -81,6 +82,7 @@ impl<'a> Sites<'a> {
         for resource in set.of_kind(Kind::Listener) {
             if let Spec::Listener(spec) = &resource.spec {
                 listeners.push(Entrance {
+                    set,
                     resource,
                     spec,
                     guards: Guard::all(&spec.filters),
@@ -196,7 +198,7 @@ pub(super) fn overlaps(a: &str, b: &str) -> bool {
 impl Entrance<'_> {
     pub(super) fn serves(&self, site: &Site<'_>) -> bool {
         std::ptr::eq(self.resource, site.resource)
-            || (!site.is_internal && may_serve(self.resource, site.resource))
+            || (!site.is_internal && self.set.may_serve(self.resource, site.resource))
     }
 }
 

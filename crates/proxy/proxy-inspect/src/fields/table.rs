@@ -43,7 +43,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
         Expectation: get method host headers client_ip to status redirect
         Settings: schemas unchecked
         Cluster: edge_namespaces
-        GrantSpec: ports hosts
+        GrantSpec: ports hosts skip_filters
         KeyPolicy: kind prefix history format max_size
         KeyHistorySpec: versions max_age
         RolloutPolicy: kind stage_by_default stages bake min_requests traffic_timeout
@@ -108,7 +108,9 @@ const CLASSIFIED: &[(Class, &str)] = &[
         "Metadata: nodes
         Defaults: edition route_timeout buffering connect_timeout trusted_proxies trusted_hops
             escaped_slashes lenient_urls head_timeout request_timeout tracing namespaces
-        GrantSpec: name node_upstreams
+        GrantSpec: name node_upstreams restricted
+        Cluster: withdrawn_namespaces
+        Service: withdrawn_namespaces
         TracingSpec: otlp zipkin sample_percent client_sampling propagation
         SamplingSpec: sample_percent client_sampling
         BufferingSpec: request require_length response

@@ -49,7 +49,7 @@ pub(super) async fn upgrade(
         output.note(&format!("warning: keeping edition v0.4: {}", error.message));
         return Ok(Edition::V0_4);
     }
-    output.note("switched to the defaults of edition v0.5; keep `edition: v0.5` in any Defaults that you apply");
+    output.note("switched to the defaults of edition v0.5");
     Ok(Edition::V0_5)
 }
 

@@ -107,7 +107,7 @@ impl Apply {
             let previous = value.as_ref().map(|value| stored_resource(key, value));
             desired.insert_unless_requested(stored_id(key)?, previous.transpose()?);
         }
-        let mut plan = desired.plan(image, keys)?;
+        let mut plan = desired.plan_ending(image, keys, replaced)?;
         for change in &mut plan.changes {
             if (change.resource.as_ref()).is_some_and(|it| not_compared.contains(it)) {
                 change.set_action(v1::Action::Unspecified);

@@ -2,6 +2,7 @@
 
 use model::ConfigRevision;
 use node_config::history::{self, Access, Delivery, Difference, Origin, Version};
+use node_config::kept::Kept;
 use node_config::staging::{gate, record};
 use store_mvcc::Image;
 use tonic::Status;
@@ -20,7 +21,7 @@ pub(super) fn plan(
         !history::versions(image).any(|it| it.number > *version && concerns(access, it.number))
     };
     let last = own.filter(is_last);
-    let (restored, differences) = match (target, last) {
+    let (restored, mut differences) = match (target, last) {
         (None, Some(version)) => (
             history::preceding(version),
             history::inverse(image, version)?,
@@ -53,6 +54,11 @@ pub(super) fn plan(
     } else {
         Delivery::PartialRollback
     };
+    let kept = Kept::new(image, ends_rollout).without_edition();
+    for difference in &mut differences {
+        difference.after = kept.value(&difference.key, difference.after.take());
+    }
+    differences.retain(|it| it.before != it.after);
     Ok(Plan {
         ops: history::operations(&differences),
         changes: differences.iter().map(describe).collect(),

@@ -3,10 +3,13 @@
 //! It is derived from its name alone and is never stored. Each namespace has its own, so teams
 //! share no connections, limits or metrics.
 
+use std::sync::Arc;
+
 use super::{Cluster, ClusterSpec};
 use crate::kind::cluster::endpoint::{Endpoint, EndpointLookup, EndpointSpec};
+use crate::kind::context::{CompileContext, Outputs};
 use crate::kind::resource::{Metadata, Resource, ResourceId};
-use crate::kind::{Kind, Spec};
+use crate::kind::{Kind, ResourceKind, Spec};
 use crate::value::cluster_ref::implicit_endpoint;
 use crate::value::name::Name;
 
@@ -25,6 +28,28 @@ pub(crate) fn implicit_cluster(id: &ResourceId) -> Option<Resource> {
         spec: Spec::Cluster(Box::new(spec)),
         location: None,
     })
+}
+
+/// The cluster without endpoints that `namespace` gets in place of `target`, once its owner has
+/// withdrawn it. Errors and metrics show the cause in its name, such as
+/// `withdrawn:Cluster:pay:provider`.
+pub(crate) fn withdrawn_cluster(
+    target: &ResourceId,
+    namespace: &str,
+    outputs: &Outputs,
+) -> Option<Arc<Cluster>> {
+    let (kind, owner, name) = (target.kind, &target.name.namespace, &target.name.name);
+    let resource = &Resource {
+        metadata: Metadata {
+            namespace: namespace.parse().ok()?,
+            name: Name::generated(format!("withdrawn:{kind}:{owner}:{name}").into()),
+            ..Metadata::default()
+        },
+        spec: Spec::Cluster(Box::default()),
+        location: None,
+    };
+    let context = CompileContext { resource, outputs };
+    ClusterSpec::default().compile(&context).map(Arc::new)
 }
 
 impl Cluster {

@@ -48,6 +48,7 @@ pub(super) fn validate_cluster(spec: &ClusterSpec, at: Validator<'_>) {
         overprovisioning_factor: _,
         ref headers,
         ref edge_namespaces,
+        withdrawn_namespaces: _,
     } = *spec;
     at.field("edge_namespaces").unique(edge_namespaces);
     EndpointSpec::validate_all(endpoints, at.field("endpoints"));

@@ -23,11 +23,10 @@ pub use self::sign_in::{SignIn, SignInSpec, SignInUrl};
 pub use self::target::CheckTarget;
 use super::FilterSettings;
 use crate::kind::Spec;
-use crate::kind::cluster::ClusterSpec;
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
 use crate::kind::resource::Resource;
-use crate::kind::split::cluster_dependency;
+use crate::kind::split::{Destination, cluster_dependency};
 use crate::policy::upstream_http::UpstreamHttp;
 use crate::validation::{Validator, exactly_one};
 use crate::value::http::{HeaderName, HeaderText};
@@ -387,7 +386,9 @@ impl FilterSettings for ExtAuthzSpec {
 
     fn compile(&self, context: &CompileContext<'_>) -> Option<ExtAuthz> {
         let service = match &self.cluster {
-            Some(name) => Service::Cluster(context.resolve::<ClusterSpec>(name)?.name.clone()),
+            Some(name) => {
+                Service::Cluster(Destination::Cluster(name).resolve(context)?.name.clone())
+            }
             None => Service::Url(self.url.clone()?),
         };
         let request_headers = match (self.protocol, self.request_headers.as_deref()) {

@@ -149,7 +149,10 @@ impl FilterSettings for WasmSpec {
 
     fn compile(&self, context: &CompileContext<'_>) -> Option<Wasm> {
         let namespace = context.resource.namespace();
-        let resolve = |cluster: &Reference| cluster.resolve(namespace);
+        let resolve = |cluster: &Reference| {
+            let is_usable = context.withdrawn(Kind::Cluster, cluster).is_none();
+            is_usable.then(|| cluster.resolve(namespace))
+        };
         let buffered_body = self.max_buffered_body.unwrap_or(DEFAULT_BUFFERED_BODY);
         let settings = WasmSettings {
             config: config_text(self.config.as_ref()),
@@ -168,7 +171,7 @@ impl FilterSettings for WasmSpec {
             pause_headers_only: self.pause_headers_only,
             fail_open: self.fail_open,
             namespace: namespace.clone(),
-            clusters: (self.clusters.as_ref()).map(|all| all.iter().map(resolve).collect()),
+            clusters: (self.clusters.as_ref()).map(|all| all.iter().filter_map(resolve).collect()),
         };
         let plugin = context.resolve::<PluginSpec>(&self.plugin)?;
         Some(Wasm { plugin, settings })

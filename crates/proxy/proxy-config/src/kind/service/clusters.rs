@@ -90,6 +90,7 @@ impl ServiceSpec {
             probe_port: _,
             egress: _,
             edge_namespaces: _,
+            withdrawn_namespaces: _,
             keys: _,
             upgrades: _,
             balance,

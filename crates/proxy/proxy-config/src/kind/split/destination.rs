@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::kind::cluster::implicit::withdrawn_cluster;
 use crate::kind::cluster::{Cluster, ClusterSpec};
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
@@ -65,6 +66,13 @@ impl<'a> Destination<'a> {
 
     /// The cluster, or the outbound cluster of the Service's port.
     pub(crate) fn resolve(self, context: &CompileContext<'_>) -> Option<Arc<Cluster>> {
+        let withdrawn = match self {
+            Self::Cluster(name) => context.withdrawn(Kind::Cluster, name),
+            Self::Service(name, _) => context.withdrawn(Kind::Service, name),
+        };
+        if let Some(target) = withdrawn {
+            return withdrawn_cluster(&target, context.resource.namespace(), context.outputs);
+        }
         match self {
             Self::Cluster(name) => context.resolve::<ClusterSpec>(name),
             Self::Service(name, port) => {

@@ -12,12 +12,12 @@ use std::sync::Arc;
 use proxy_syntax::Diagnostic;
 
 use super::Validated;
-use super::routers::is_kept_apart;
 use crate::kind::cluster::ClusterSpec;
+use crate::kind::filter::FilterSpec;
 use crate::kind::listener::ListenerSpec;
 use crate::kind::resource::Resource;
 use crate::kind::service::ServiceSpec;
-use crate::kind::virtual_host::may_serve;
+use crate::kind::virtual_host::VirtualHostSpec;
 use crate::kind::virtual_host::service_hosts::{domains, is_service_host};
 use crate::kind::{Kind, Spec};
 use crate::pipeline::upstreams::upstreams;
@@ -25,7 +25,7 @@ use crate::policy::grant::{GrantSpec, socket_addresses};
 use crate::policy::tls::CertificateSpec;
 use crate::value::address::Address;
 use crate::value::host::{Authority, Domain};
-use crate::value::name::{DEFAULT_NAMESPACE, Name};
+use crate::value::name::DEFAULT_NAMESPACE;
 
 const USE_SECRET: &str = "only an administrator may use a key from the nodes' files; put the \
     certificate into a Secret with `skein secret create`";
@@ -71,8 +71,8 @@ impl<'a> Boundary<'a> {
         }
     }
 
-    /// What `resource` uses without consent. It keeps the domains of its `previous` version, so that
-    /// what others have added since does not lock it.
+    /// What `resource` uses without consent. It keeps the domains and skipped filters of its
+    /// `previous` version, so that what others have added since does not lock it.
     pub fn errors(&self, resource: &Resource, previous: Option<&Resource>) -> Vec<Diagnostic> {
         if &**resource.namespace() == DEFAULT_NAMESPACE {
             return Vec::new();
@@ -85,7 +85,10 @@ impl<'a> Boundary<'a> {
         self.check_references(&mut verdict);
         self.check_upstreams(&mut verdict);
         match &resource.spec {
-            Spec::VirtualHost(_) => self.check_domains(previous, &mut verdict),
+            Spec::VirtualHost(spec) => {
+                self.check_domains(previous, &mut verdict);
+                self.check_skipped_filters(spec, previous, &mut verdict);
+            }
             Spec::Listener(spec) => verdict.check_listener(spec),
             Spec::Cluster(spec) => verdict.check_cluster(spec),
             Spec::Service(spec) => verdict.check_static_instances(spec),
@@ -105,7 +108,7 @@ impl<'a> Boundary<'a> {
             let (id, owner) = (&reference.target, &*reference.target.name.namespace);
             let target = self.config.resources().resource(id);
             let remedy = match id.kind {
-                _ if target.is_some_and(|it| is_shared(it, namespace)) => continue,
+                _ if target.is_some_and(|it| it.is_shared_with(namespace)) => continue,
                 Kind::Listener if self.grant(owner).is_none() => continue,
                 Kind::Plugin | Kind::Segment if owner == DEFAULT_NAMESPACE => continue,
                 Kind::Cluster | Kind::Service => {
@@ -140,6 +143,57 @@ impl<'a> Boundary<'a> {
                  administrator to add `{{ name: {namespace} }}` to `namespaces` in the Defaults"
             );
             verdict.reject(&path, &text);
+        }
+    }
+
+    /// A name that matches no filter needs the grant too, because it would skip one that is added later.
+    fn check_skipped_filters(
+        &self,
+        spec: &VirtualHostSpec,
+        previous: Option<&Resource>,
+        verdict: &mut Verdict<'_>,
+    ) {
+        let (host, set) = (verdict.resource, self.config.resources());
+        let is_internal = set.has_services() && is_service_host(host);
+        if is_internal || spec.routes.iter().all(|it| it.skip_filters.is_empty()) {
+            return;
+        }
+        let (mut own, mut foreign) = (skippable(&spec.filters), Vec::new());
+        for listener in set.of_kind(Kind::Listener) {
+            match &listener.spec {
+                Spec::Listener(_) if !set.may_serve(listener, host) => {}
+                Spec::Listener(it) if listener.namespace() == host.namespace() => {
+                    own.extend(skippable(&it.filters));
+                }
+                Spec::Listener(it) => foreign.push((listener, skippable(&it.filters))),
+                _ => {}
+            }
+        }
+        let old_routes = match previous.map(|it| &it.spec) {
+            Some(Spec::VirtualHost(old))
+                if old.listeners == spec.listeners
+                    && spec.domains.iter().all(|it| old.domains.contains(it)) =>
+            {
+                &old.routes[..]
+            }
+            _ => &[],
+        };
+        for (index, route) in spec.routes.iter().enumerate() {
+            for name in &route.skip_filters {
+                let mut old = old_routes.iter();
+                if (verdict.grant).is_some_and(|it| it.skip_filters.contains(name))
+                    || old.any(|it| it.skip_filters.contains(name) && it.matches == route.matches)
+                {
+                    continue;
+                }
+                let problem = match foreign.iter().find(|it| it.1.contains(name.as_str())) {
+                    Some((listener, _)) => format!("`{name}` skips a filter of {}", listener.id()),
+                    None if own.contains(name.as_str()) => continue,
+                    None => format!("`{name}` is no filter of this namespace"),
+                };
+                let path = format!("routes[{index}].skip_filters");
+                verdict.require_grant(&path, &problem, "skip_filters");
+            }
         }
     }
 
@@ -250,9 +304,9 @@ impl Validated {
         let warning = |listener: &Arc<Resource>| {
             let mut hosts = self.resources().of_kind(Kind::VirtualHost);
             let host = hosts.find(|it| {
-                may_serve(listener, it)
+                older.resources().may_serve(listener, it)
                     && !is_service_host(it)
-                    && is_kept_apart(&self.linked, it, &listener.name())
+                    && !self.resources().may_serve(listener, it)
             })?;
             let text = format!(
                 "as a team's Listener, it stops serving the hosts of other namespaces, such as {}; \
@@ -264,46 +318,14 @@ impl Validated {
         let listed = listeners.filter(|it| is_listed(self, it) && !is_listed(older, it));
         listed.filter_map(warning).collect()
     }
-
-    /// An error for each Cluster or Service that stops being shared with a namespace that uses it.
-    pub fn unshared_since(&self, older: &Self) -> Vec<Diagnostic> {
-        let mut errors = Vec::new();
-        for id in self.resources().changed_since(older.resources()) {
-            let [Some(old), Some(new)] = [older, self].map(|it| it.resources().resource(&id))
-            else {
-                continue;
-            };
-            if shared_with(old).is_empty() {
-                continue;
-            }
-            let mut users = self.linked.referrers(&id);
-            let cut_off = users.find(|it| {
-                let namespace = &it.name.namespace;
-                ![DEFAULT_NAMESPACE, &id.name.namespace].contains(&&**namespace)
-                    && is_shared(old, namespace)
-                    && !is_shared(new, namespace)
-            });
-            errors.extend(cut_off.map(|user| {
-                let text = format!("{user} still uses it; have that changed first");
-                new.diagnostic("edge_namespaces", &text)
-            }));
-        }
-        errors
-    }
 }
 
-fn shared_with(resource: &Resource) -> &[Name] {
-    match &resource.spec {
-        Spec::Cluster(spec) => &spec.edge_namespaces,
-        Spec::Service(spec) => spec.edge_namespaces.as_deref().unwrap_or_default(),
-        _ => &[],
-    }
-}
-
-fn is_shared(resource: &Resource, namespace: &str) -> bool {
-    shared_with(resource)
-        .iter()
-        .any(|it| it.as_str() == namespace)
+/// The names and the types by which a route can skip these filters.
+fn skippable(filters: &[FilterSpec]) -> BTreeSet<String> {
+    let types = filters.iter().flat_map(FilterSpec::types);
+    FilterSpec::names(filters)
+        .chain(types.map(str::to_owned))
+        .collect()
 }
 
 fn is_file(certificate: &CertificateSpec) -> bool {

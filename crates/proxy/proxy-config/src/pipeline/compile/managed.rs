@@ -7,7 +7,6 @@ use model::NodeName;
 
 use crate::kind::listener::ListenerSpec;
 use crate::kind::resource::{Resource, ResourceId};
-use crate::kind::virtual_host::may_serve;
 use crate::kind::virtual_host::service_hosts::{domains, is_service_host};
 use crate::kind::{Kind, Spec};
 use crate::pipeline::set::ConfigSet;
@@ -238,7 +237,7 @@ impl ManagedListener<'_> {
     fn domains<'a>(&self, set: &'a ConfigSet) -> Domains<'a> {
         let hosts = set
             .of_kind(Kind::VirtualHost)
-            .filter(|host| may_serve(self.resource, host))
+            .filter(|host| set.may_serve(self.resource, host))
             .filter(|host| !(is_service_host(host) && set.has_services()));
         let mut all = Domains::new();
         for host in hosts {

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{CompiledConfig, Projection};
+use crate::kind::Kind;
 use crate::kind::listener::ListenerSpec;
-use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::resource::ResourceId;
+use crate::kind::virtual_host::VirtualHostSpec;
 use crate::kind::virtual_host::router::{Router, VirtualHost};
 use crate::kind::virtual_host::service_hosts::is_service_host;
-use crate::kind::virtual_host::{VirtualHostSpec, attaches};
-use crate::kind::{Kind, Spec};
 use crate::pipeline::link::Linked;
 use crate::value::name::ResourceName;
 
@@ -53,9 +53,7 @@ impl<'a> Projection<'a> {
         listener: &ResourceName,
     ) -> Option<Arc<VirtualHost>> {
         self.selected(state, id)
-            .filter(|resource| {
-                attaches(resource, listener) && !is_kept_apart(state, resource, listener)
-            })
+            .filter(|resource| state.applied.attaches(resource, listener))
             .filter(|resource| !(is_service_host(resource) && state.applied.has_services()))?;
         state.outputs.get::<VirtualHostSpec>(&id.name)
     }
@@ -94,13 +92,4 @@ impl<'a> Projection<'a> {
         added.iter().for_each(|host| router.insert(host));
         Some(Arc::new(router))
     }
-}
-
-/// Whether `listener` is a team's, and `host` is of another namespace and does not name it. Each
-/// would otherwise use the other: the host's filters could be bypassed, or the listener's headers
-/// be read.
-pub(super) fn is_kept_apart(state: &Linked, host: &Resource, listener: &ResourceName) -> bool {
-    *host.namespace() != listener.namespace
-        && matches!(&host.spec, Spec::VirtualHost(spec) if spec.listeners.is_none())
-        && state.defaults.grant(&listener.namespace).is_some()
 }

@@ -43,7 +43,9 @@ impl Linked {
         let Some(Spec::Service(spec)) = self.applied.resource(id).map(|it| &it.spec) else {
             return errors;
         };
-        let listed = spec.edge_namespaces.iter().flatten().map(|it| it.as_str());
+        // The routes of a withdrawn namespace do not reach the Service.
+        let listed = spec.edge_namespaces.iter().flatten();
+        let listed = (listed.chain(&spec.withdrawn_namespaces)).map(|it| it.as_str());
         let permitted = Vec::from_iter(listed.chain([DEFAULT_NAMESPACE, &id.name.namespace]));
         let foreign = self
             .index

@@ -76,6 +76,10 @@ pub(super) fn validate_links(
             }
         }
     }
+    // The `expect` of another namespace must not keep an owner from withdrawing.
+    if resource.kind() == Kind::VirtualHost && !linked.withdrawn_targets(resource).is_empty() {
+        return rejections;
+    }
     let report = Report::collect(|at| resource.spec.verify(&linked.context(resource), at));
     for error in report.errors {
         let secret = changed_secret

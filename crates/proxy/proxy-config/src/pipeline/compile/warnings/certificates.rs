@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use proxy_syntax::Diagnostic;
 
 use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::virtual_host::VirtualHostSpec;
 use crate::kind::virtual_host::service_hosts::domains;
-use crate::kind::virtual_host::{VirtualHostSpec, may_serve};
 use crate::kind::{Kind, Spec};
 use crate::pipeline::compile::managed::dns_settings;
 use crate::pipeline::set::ConfigSet;
@@ -32,7 +32,7 @@ pub(super) fn unissued_domains(set: &ConfigSet, hosts: &[&Resource]) -> Vec<Diag
             continue;
         };
         let dns = tls.and_then(|tls| dns_settings(set, tls));
-        for host in hosts.iter().filter(|host| may_serve(listener, host)) {
+        for host in hosts.iter().filter(|host| set.may_serve(listener, host)) {
             for (index, authority) in domains(host).iter().enumerate() {
                 let Err(reason) = issuer.certified_name(&authority.domain, dns) else {
                     continue;
@@ -62,7 +62,7 @@ pub(super) fn uncovered_domains(
     let (listeners, mut warnings) = (TlsListener::all(set, dns_names), Vec::new());
     for host in hosts {
         for (index, authority) in domains(host).iter().enumerate() {
-            for listener in lacking(&listeners, host, &authority.domain) {
+            for listener in lacking(set, &listeners, host, &authority.domain) {
                 let text = format!(
                     "no certificate of {} covers `{}`{}; add one that does, or set `listeners` to \
                      leave the listener out",
@@ -91,12 +91,15 @@ pub(super) fn lost_names(
         let old = old.and_then(|old| TlsListener::new(old, before, dns_names));
         let is_http = matches!(&listener.resource.spec, Spec::Listener(it) if it.is_http());
         let is_unreported = |name: &str| {
-            let served = hosts.iter().filter(|it| may_serve(listener.resource, it));
+            let served = hosts
+                .iter()
+                .filter(|it| after.may_serve(listener.resource, it));
             let all =
                 served.flat_map(|host| domains(host).iter().map(move |it| (host, &it.domain)));
             let mut matching = all.filter(|(_, domain)| domain.matches(name)).peekable();
             matching.peek().is_some()
-                && matching.all(|(host, domain)| lacking(&listeners, host, domain).is_empty())
+                && matching
+                    .all(|(host, domain)| lacking(after, &listeners, host, domain).is_empty())
         };
         for name in old.into_iter().flat_map(|old| old.names) {
             if !listener.may_cover(&certified_domain(&name)) && (!is_http || is_unreported(&name)) {
@@ -114,11 +117,16 @@ pub(super) fn lost_names(
 
 /// The listeners that should have a Secret for a domain of `host`, but do not.
 fn lacking<'a>(
+    set: &ConfigSet,
     listeners: &'a [TlsListener<'a>],
     host: &Resource,
     domain: &Domain,
 ) -> Vec<&'a TlsListener<'a>> {
-    let serving = || listeners.iter().filter(|it| may_serve(it.resource, host));
+    let serving = || {
+        listeners
+            .iter()
+            .filter(|it| set.may_serve(it.resource, host))
+    };
     // A virtual host attaches to all listeners by default, and may be meant for one of them.
     let is_implicit = matches!(
         &host.spec,

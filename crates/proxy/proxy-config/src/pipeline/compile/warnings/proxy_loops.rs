@@ -11,7 +11,6 @@ use proxy_syntax::Diagnostic;
 use crate::kind::listener::{ListenerProtocol, ListenerSpec};
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::split::Traffic;
-use crate::kind::virtual_host::may_serve;
 use crate::kind::virtual_host::route::RouteSpec;
 use crate::kind::virtual_host::service_hosts::is_service_host;
 use crate::kind::{Kind, Spec};
@@ -37,7 +36,7 @@ pub(super) fn of_routes(set: &ConfigSet, hosts: &[&Resource]) -> Vec<Diagnostic>
             let found = targets.into_iter().find_map(|reference| {
                 let all = (reached.entry(reference.target))
                     .or_insert_with_key(|target| listeners.reached_by(target, false));
-                all.iter().copied().find(|it| may_serve(it, host))
+                all.iter().copied().find(|it| set.may_serve(it, host))
             });
             let path = format!("routes[{index}].to");
             warnings.extend(found.map(|listener| warning(host, &path, listener)));

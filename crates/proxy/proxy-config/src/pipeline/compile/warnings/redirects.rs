@@ -11,9 +11,9 @@ use std::net::IpAddr;
 use proxy_syntax::Diagnostic;
 
 use crate::kind::resource::Resource;
+use crate::kind::virtual_host::VirtualHostSpec;
 use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::service_hosts::domains;
-use crate::kind::virtual_host::{VirtualHostSpec, may_serve};
 use crate::kind::{Kind, Spec};
 use crate::matching::RequestView;
 use crate::matching::conditions::{Conditions, PathCondition};
@@ -188,7 +188,9 @@ impl<'a> Sites<'a> {
         let targets = example_targets(conditions, redirect);
         let mut requests = Vec::new();
         for scheme in ["http", "https"] {
-            let serves = |it: &&Port<'_>| it.scheme == scheme && may_serve(it.listener, host);
+            let serves = |it: &&Port<'_>| {
+                it.scheme == scheme && self.linked.applied.may_serve(it.listener, host)
+            };
             if let Some(served) = self.ports.iter().find(serves) {
                 requests.extend(targets.iter().map(|target| Request {
                     method: conditions.methods.first().map_or("GET", |it| &**it),
@@ -311,7 +313,8 @@ impl<'a> Sites<'a> {
         let mut candidates = ports()
             .filter(|it| is_mapped || it.number == number)
             .flat_map(|port| {
-                let is_served = move |it: &&Resource| may_serve(port.listener, it);
+                let is_served =
+                    move |it: &&Resource| self.linked.applied.may_serve(port.listener, it);
                 let mut all = by_precedence.iter();
                 let best = all.find(|hosts| hosts.iter().any(is_served));
                 best.copied()

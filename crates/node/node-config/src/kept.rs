@@ -1,0 +1,108 @@
+//! What a write keeps of the resource that it replaces, so that omitting a field lifts no protection.
+//!
+//! Admission applies this to every put. Plans apply it first, so that they show what is stored, and
+//! so that they can replace a delete of the Defaults, which admission can only refuse.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use model::ConfigRevision;
+use proxy_config::compiled::Edition;
+use proxy_config::resource::Spec;
+use proxy_config::{Kind, Resource, ResourceId, parse_value};
+use store_mvcc::Image;
+
+use crate::{edition, history};
+
+/// The config that a change starts from.
+pub struct Kept<'a> {
+    image: &'a Image,
+    /// The values before the roll-out that the change ends. That roll-out may be failing, so all of
+    /// it is undone.
+    undone: BTreeMap<Bytes, Option<Bytes>>,
+    keeps_edition: bool,
+}
+
+impl<'a> Kept<'a> {
+    pub fn new(image: &'a Image, ends_rollout: Option<ConfigRevision>) -> Self {
+        let undone = ends_rollout.and_then(|it| history::previous_values(image, it));
+        Self {
+            image,
+            undone: undone.into_iter().flatten().collect(),
+            keeps_edition: true,
+        }
+    }
+
+    /// For a rollback, which restores the edition of its version.
+    #[must_use]
+    pub fn without_edition(mut self) -> Self {
+        self.keeps_edition = false;
+        self
+    }
+
+    /// What to store in place of `written`, where `None` is a delete.
+    pub fn resource(&self, id: &ResourceId, written: Option<Resource>) -> Option<Resource> {
+        match self.stored(id) {
+            Some(stored) => self.merge(&stored, written),
+            None => written,
+        }
+    }
+
+    /// The same for a value. One that keeps nothing, or does not parse, stays byte for byte.
+    pub fn value(&self, key: &[u8], written: Option<Bytes>) -> Option<Bytes> {
+        let key = String::from_utf8_lossy(key);
+        let Some(stored) = ResourceId::from_key(&key).and_then(|it| self.stored(&it)) else {
+            return written;
+        };
+        let Ok(parsed) = (written.as_ref().map(|it| parse_value(&key, it))).transpose() else {
+            return written;
+        };
+        match self.merge(&stored, parsed.clone()) {
+            merged if merged == parsed => written,
+            merged => merged.map(|it| it.canonical_json().into()),
+        }
+    }
+
+    /// Whether a config without Defaults would have a lower edition, or lift a restriction.
+    pub(crate) fn needs_defaults(&self) -> bool {
+        let rest = self.resource(&ResourceId::defaults(), None);
+        matches!(rest.map(|it| it.spec), Some(Spec::Defaults(spec))
+            if !spec.namespaces.is_empty() || spec.edition > Some(self.first_edition()))
+    }
+
+    fn merge(&self, stored: &Resource, written: Option<Resource>) -> Option<Resource> {
+        if written.is_some() || stored.kind() != Kind::Defaults {
+            return written.map(|it| it.keeping(stored));
+        }
+        let rest = Resource::empty_defaults().keeping(stored);
+        let is_needed = matches!(&rest.spec, Spec::Defaults(spec)
+            if !spec.namespaces.is_empty() || spec.edition.is_some_and(|it| it != self.first_edition()));
+        is_needed.then_some(rest)
+    }
+
+    fn first_edition(&self) -> Edition {
+        edition::first(self.image)
+    }
+
+    /// The resource, if it may have something to keep.
+    fn stored(&self, id: &ResourceId) -> Option<Resource> {
+        if !matches!(id.kind, Kind::Defaults | Kind::Cluster | Kind::Service) {
+            return None;
+        }
+        let key = id.key();
+        let value = match self.undone.get(key.as_bytes()) {
+            Some(previous) => previous.as_deref()?,
+            None => self.image.get(key.as_bytes())?.value(),
+        };
+        // Parsing a large Cluster is slow, and few have the field. JSON may escape its name.
+        let has_field = |json: &str| json.contains("withdrawn_namespaces") || json.contains("\\u");
+        if id.kind != Kind::Defaults && !str::from_utf8(value).is_ok_and(has_field) {
+            return None;
+        }
+        let mut stored = parse_value(&key, value).ok()?;
+        if let Spec::Defaults(spec) = &mut stored.spec {
+            spec.edition.take_if(|_| !self.keeps_edition);
+        }
+        Some(stored)
+    }
+}
