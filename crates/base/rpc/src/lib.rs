@@ -37,7 +37,9 @@ pub use memory::budget::{Reservation, reserve};
 pub use methods::{buffer_request, peek_request, replace_request, unary};
 pub use metrics::{CallMetrics, MethodInfo};
 pub use observer::{CallObserver, Observer, observer};
-pub use serve::{Port, PortServer, client_address, is_client_encrypted, serve};
+pub use serve::{
+    Port, PortServer, client_address, is_client_encrypted, replace_client_login, serve,
+};
 pub use service::{
     Answering, Call, Handler, InProcess, MessageLimits, ResetOnShutdown, Revoked, Service,
     Services, method, no_such_method, reject,

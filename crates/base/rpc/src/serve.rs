@@ -1,5 +1,6 @@
 //! The accept loop of a port, and the setup of each connection.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -61,6 +62,7 @@ tokio::task_local! {
 struct Client {
     address: SocketAddr,
     is_encrypted: bool,
+    login: Cell<Option<[u8; 32]>>,
 }
 
 /// The address of the client whose call is being handled; `None` for an in-process call.
@@ -73,6 +75,12 @@ pub fn is_client_encrypted() -> bool {
     CLIENT
         .try_with(|client| client.is_encrypted)
         .unwrap_or(false)
+}
+
+/// Replaces the digest of the credentials that were last verified on the connection whose call is
+/// being handled, and returns the previous one.
+pub fn replace_client_login(login: Option<[u8; 32]>) -> Option<[u8; 32]> {
+    CLIENT.try_with(|client| client.login.replace(login)).ok()?
 }
 
 /// The settings and counters of a port.
@@ -255,6 +263,7 @@ impl Accepted {
         let client = Client {
             address: self.client,
             is_encrypted: identity.is_tls(),
+            login: Cell::default(),
         };
         let serving = async move {
             if is_agent {

@@ -191,10 +191,8 @@ impl Authorizer {
             (auth.is_enabled(), hash, auth.revision())
         };
         let verify = async |hash, revision| {
-            let (matches, name) = (
-                passwords.verify(password.clone(), hash).await?,
-                name.clone(),
-            );
+            let matches = passwords.verify_for_connection(password, hash).await?;
+            let name = name.clone();
             Ok::<_, Status>(matches.then_some(Caller::User { name, revision }))
         };
         let (was_enabled, tried, revision) = self.store.check_image(account);

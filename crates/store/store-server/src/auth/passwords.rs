@@ -112,7 +112,7 @@ impl Passwords {
         }
         let known = hash.is_some();
         let hash = hash.unwrap_or_else(|| DUMMY_HASH.to_owned());
-        let digest: [u8; 32] = Sha256::digest([&hash, "\0", &password].concat()).into();
+        let digest = digest(&hash, &password);
         let verified = Arc::clone(&self.verified);
         // The look-up waits in the queue too. Otherwise a caller could test a guess for free, by
         // cancelling any call that gets no quick response.
@@ -135,6 +135,23 @@ impl Passwords {
         Ok(matches.unwrap_or(false) && known)
     }
 
+    /// Like [`Self::verify`], but a connection that repeats its last correct password skips the
+    /// queue, which thousands of clients would fill after one change of their keys.
+    pub(crate) async fn verify_for_connection(
+        &self,
+        password: &str,
+        hash: Option<String>,
+    ) -> Result<bool, Status> {
+        let login = hash.as_ref().map(|hash| digest(hash, password));
+        // Any other password clears it, so that clients behind one proxy cannot guess for free.
+        let is_repeated = rpc::replace_client_login(None) == login && login.is_some();
+        let matches = is_repeated || self.verify(password.to_owned(), hash).await?;
+        if matches {
+            rpc::replace_client_login(login);
+        }
+        Ok(matches)
+    }
+
     async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, BcryptError> + Send + 'static,
@@ -151,6 +168,10 @@ impl Passwords {
         });
         done.await.map_err(|error| failed(&error))
     }
+}
+
+fn digest(hash: &str, password: &str) -> [u8; 32] {
+    Sha256::digest([hash, "\0", password].concat()).into()
 }
 
 fn failed(error: &dyn std::fmt::Display) -> Status {
