@@ -26,6 +26,8 @@ mod gateway;
 #[cfg(test)]
 mod harness;
 #[cfg(test)]
+mod http_keys;
+#[cfg(test)]
 mod import;
 #[cfg(test)]
 mod joining;
