@@ -17,6 +17,7 @@ pub(crate) mod settings;
 pub(crate) mod signals;
 mod supervisor;
 mod user;
+mod wrapper;
 
 use std::cell::RefCell;
 use std::ffi::OsString;

@@ -23,6 +23,7 @@ use tokio::sync::oneshot;
 use super::exec::Launcher;
 use super::settings::Reloadable;
 use super::signals::{self, Received, Signals};
+use super::wrapper;
 
 /// The running command.
 pub(crate) struct Child {
@@ -185,11 +186,23 @@ impl Child {
 
 impl Reloadable for Child {
     fn handles(&self, signal: Signal) -> bool {
-        signals::is_caught(self.pid, signal) || self.ignores(signal)
+        let survives = |it| signals::is_caught(it, signal) || signals::is_ignored(it, signal);
+        let programs = wrapper::programs(self.pid, signal);
+        programs.into_iter().any(survives)
     }
 
     fn signal(&self, signal: Signal) -> io::Result<()> {
-        Ok(kill(self.pid, signal)?)
+        let mut targets = wrapper::handlers(self.pid, signal);
+        if targets.is_empty() {
+            // A program that calls `sigwait` has no handler.
+            targets = wrapper::programs(self.pid, signal);
+        }
+        if targets.is_empty() {
+            targets.push(self.pid);
+        }
+        // A helper of the script may have exited meanwhile.
+        let results = targets.into_iter().map(|it| kill(it, signal));
+        Ok(results.reduce(Result::or).unwrap_or(Ok(()))?)
     }
 }
 

@@ -9,9 +9,9 @@ use std::path::Path;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpgid};
 use rustix::process::{WaitOptions, wait};
-use service_local::children;
 
-use super::signals;
+use super::signals::{is_caught, is_ignored};
+use super::wrapper::{self, children_of, is_wrapper};
 
 /// The command's descendants. This process adopts them, so even a daemon stays below it.
 pub(super) struct Processes {
@@ -38,19 +38,29 @@ impl Processes {
         self.spared = self.roots();
     }
 
-    /// Sends the stop signal to the command's first process.
-    pub(super) fn stop_first(&mut self, pid: Pid, signal: Signal) {
-        match getpgid(Some(pid)) {
-            _ if !is_shell(pid) => ask_to_stop(pid, signal),
-            // Bash ignores SIGQUIT, which is then for the program behind it.
-            _ if signals::is_ignored(pid, signal) => ask_to_stop(pid, Signal::SIGTERM),
+    /// Sends the stop signal to a process, or to the programs behind it if it is a wrapper script.
+    pub(super) fn stop(&mut self, pid: Pid, signal: Signal) {
+        if !is_wrapper(pid, signal) {
+            return ask_to_stop(pid, signal);
+        }
+        let reached = if signal == Signal::SIGINT && !is_ignored(pid, signal) {
             // As with Ctrl-C, a shell acts on it only if the program that it waits for gets it too.
-            Ok(group) if signal == Signal::SIGINT => {
-                for pid in self.interrupted(group) {
-                    ask_to_stop(pid, signal);
-                }
+            let mut chain = wrapper::chain(pid, signal);
+            chain.retain(|it| !is_ignored(*it, signal));
+            chain
+        } else if is_caught(pid, Signal::SIGTERM) || is_ignored(pid, Signal::SIGTERM) {
+            wrapper::handlers(pid, signal)
+        } else {
+            Vec::new()
+        };
+        if reached.is_empty() {
+            // This keeps the script from its next step. Its programs are then stopped as orphans.
+            ask_to_stop(pid, Signal::SIGTERM);
+        }
+        for other in reached {
+            if self.signalled.insert(other) || other == pid {
+                ask_to_stop(other, signal);
             }
-            _ => ask_to_stop(pid, signal),
         }
     }
 
@@ -58,7 +68,7 @@ impl Processes {
     pub(super) fn interrupted(&mut self, group: Pid) -> Vec<Pid> {
         let mut reached = self.all();
         reached.retain(|it| getpgid(Some(*it)) == Ok(group));
-        reached.retain(|it| !signals::is_ignored(*it, Signal::SIGINT));
+        reached.retain(|it| !is_ignored(*it, Signal::SIGINT));
         self.signalled.extend(&reached);
         reached
     }
@@ -74,18 +84,16 @@ impl Processes {
             }
         }
         let roots = self.roots();
-        let orphans = roots.iter().filter(|it| !self.spared.contains(it));
-        for pid in orphans.filter(|it| self.signalled.insert(**it)) {
-            // Without a handler, another signal may be ignored or dump core.
-            let is_handled = signals::is_caught(*pid, stop_signal);
-            ask_to_stop(
-                *pid,
-                if is_handled {
-                    stop_signal
-                } else {
-                    Signal::SIGTERM
-                },
-            );
+        for &pid in &roots {
+            if self.spared.contains(&pid) || !self.signalled.insert(pid) {
+                continue;
+            }
+            if is_caught(pid, stop_signal) || is_wrapper(pid, stop_signal) {
+                self.stop(pid, stop_signal);
+            } else {
+                // Without a handler, another signal may be ignored or dump core.
+                ask_to_stop(pid, Signal::SIGTERM);
+            }
         }
         if roots.is_empty() {
             self.signalled.clear();
@@ -121,18 +129,6 @@ fn ask_to_stop(pid: Pid, signal: Signal) {
     let _ = kill(pid, signal);
     // A suspended process handles the signal only after it continues.
     let _ = kill(pid, Signal::SIGCONT);
-}
-
-/// A script has the name of its file, so this looks at the program.
-fn is_shell(pid: Pid) -> bool {
-    let program = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
-    let shells = ["sh", "dash", "bash", "ash", "ksh", "zsh", "busybox"];
-    shells.iter().any(|it| program.ends_with(it))
-}
-
-fn children_of(parent: Pid) -> Vec<Pid> {
-    let ids = children(parent.as_raw().cast_unsigned()).into_iter();
-    ids.map(|it| Pid::from_raw(it.cast_signed())).collect()
 }
 
 /// Removes the file of a Unix socket that has been closed.

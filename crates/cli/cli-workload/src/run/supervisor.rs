@@ -306,9 +306,7 @@ impl<'a> Supervisor<'a> {
         match self.stop.map(|it| it.received) {
             _ if self.status.is_some() => {}
             Some(received) if received.signal == Signal::SIGINT => self.forward(received),
-            _ => self
-                .processes
-                .stop_first(self.child.pid, self.run.stop_signal),
+            _ => self.processes.stop(self.child.pid, self.run.stop_signal),
         }
         let has_stopped = timeout(self.run.stop_timeout, self.await_end()).await;
         if has_stopped.unwrap_or(Ok(false))? {

@@ -203,6 +203,33 @@ fn a_command_without_a_port_takes_settings_that_are_created_later() {
 }
 
 #[test]
+fn a_reload_signal_goes_to_the_program_behind_scripts_unless_one_traps_it() {
+    let node = FakeNode::new();
+    let with = |file| Settings {
+        on_change: OnChange::Signal("USR1".into()),
+        ..settings("a", file)
+    };
+    let trapping = r#"trap 'echo script' USR1; exec 3<&0; sh -c "$0" <&3 &
+        until wait; do :; done"#;
+    for shell in ["sh", "bash"] {
+        for (script, expected) in [
+            (r#"(sh -c "$0"; true) | cat; true"#, "usr1 a 2"),
+            (trapping, "script"),
+        ] {
+            let command = [shell, "-c", script, APP];
+            let mut run = node.spawn(&["--follow-settings"], &command, Stdio::piped());
+            let mut session = node.accept_with(with("1"));
+            let [worker, _] = run.starts_with("a 1");
+            session.send(&NodeMessage::Settings(with("2")));
+            assert_eq!(run.line().unwrap(), expected, "{shell}");
+            assert!(Path::new(&worker).exists());
+            run.signal(Signal::TERM);
+            assert_eq!(run.line(), None);
+        }
+    }
+}
+
+#[test]
 fn a_one_off_command_is_neither_signalled_nor_restarted() {
     let node = FakeNode::new();
     let script = r#"

@@ -46,6 +46,39 @@ fn a_server_behind_two_scripts_gets_one_signal_and_is_awaited() {
 }
 
 #[test]
+fn any_stop_signal_goes_once_to_the_server_behind_a_script_and_not_to_its_worker() {
+    let node = FakeNode::new();
+    let server = script_file(&node, "server", &SERVER.replace("USR2", "WINCH QUIT"));
+    for shell in ["sh", "bash"] {
+        for prelude in ["", "trap 'echo wrong' TERM;", "trap true EXIT;"] {
+            let inner = script_file(&node, "inner", &format!("{prelude} {server}; true"));
+            let inner = inner.replacen("sh", shell, 1);
+            let script = format!("exec {shell} -c \"{inner}; true\"");
+            for flag in ["--stop-signal=WINCH", "--stop-signal=QUIT"] {
+                let (mut run, _session) = drained(&node, &[flag, "--stop-timeout=1h"], &script);
+                assert_eq!(run.line().unwrap(), "usr2", "{shell} {prelude} {flag}");
+                writeln!(run.process.stdin.as_ref().unwrap()).unwrap();
+                assert_eq!((run.line().unwrap(), run.line()), ("saved".into(), None));
+            }
+        }
+    }
+}
+
+#[test]
+fn sigint_does_not_reach_the_workers_behind_a_script() {
+    let node = FakeNode::new();
+    // Its worker exits with 0 only if it gets no signal.
+    let server = r#"$| = 1; $SIG{INT} = sub { print "int\n" };
+        unless (fork) { $SIG{INT} = "DEFAULT"; print "started\n"; <STDIN>; exit }
+        wait; print "worker $?\n""#;
+    let script = format!("perl -e '{server}'; echo next");
+    let (mut run, _session) = drained(&node, &["--stop-signal=INT"], &script);
+    assert_eq!(run.line().unwrap(), "int");
+    writeln!(run.process.stdin.as_ref().unwrap()).unwrap();
+    assert_eq!((run.line().unwrap(), run.line()), ("worker 0".into(), None));
+}
+
+#[test]
 fn a_parent_stops_its_own_children() {
     let node = FakeNode::new();
     let worker = script_file(&node, "worker", SERVER);
