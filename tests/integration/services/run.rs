@@ -120,6 +120,60 @@ fn a_drain_waits_for_a_request_in_flight_on_a_unix_socket() {
     });
 }
 
+/// Sends a request with these header lines, and returns the instance's end of it.
+fn deliver(caller: &Caller, headers: &str, listener: &UnixListener) -> UnixStream {
+    let head = format!("GET {URL} HTTP/1.1\r\nhost: api.skein\r\n{headers}\r\n");
+    (&caller.stream).write_all(head.as_bytes()).unwrap();
+    let mut connections = listener.incoming().map(Result::unwrap);
+    let has_request = |mut stream: &UnixStream| stream.read(&mut [0; 4096]).unwrap() > 0;
+    connections.find(|stream| has_request(stream)).unwrap()
+}
+
+#[test]
+fn streams_delay_a_stop_only_while_another_instance_serves() {
+    const UPGRADE: &str = "connection: upgrade\r\nupgrade: chat\r\n";
+    let mesh = SecureMesh::for_services(1);
+    mesh.apply(CONFIG);
+    let node = &mesh.nodes[0];
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("api.sock");
+    let flags = [
+        "api",
+        "--drain-timeout=1h",
+        "--unix",
+        path.to_str().unwrap(),
+    ];
+    let mut run = Run::start(node.run(&flags));
+    let listener = UnixListener::bind(&path).unwrap();
+    mesh.wait_instances("api", 1);
+
+    let open = |headers, response: &str| {
+        let caller = node.connect_as("web", node.service_proxy());
+        let mut served = deliver(&caller, headers, &listener);
+        write!(served, "HTTP/1.1 {response}\r\n").unwrap();
+        assert!((&caller.stream).read(&mut [0; 4096]).unwrap() > 0);
+        (caller, served)
+    };
+    let _tunnel = open(UPGRADE, &format!("101 Switching Protocols\r\n{UPGRADE}"));
+    let _events = open("", "200 OK\r\ncontent-type: text/event-stream\r\n");
+    let other = Upstream::start("other", (Ipv4Addr::LOCALHOST, 0));
+    let mut second = node.instance("api", other.address.port(), &[]);
+    mesh.wait_instances("api", 2);
+
+    std::thread::scope(|scope| {
+        let stopping = scope.spawn(|| run.stop());
+        mesh.wait_instances("api", 1);
+        // Each of these drains takes at least a quarter of a second, so they outlast the grace.
+        for _ in 0..6 {
+            let mut third = node.instance("batch", other.address.port(), &[]);
+            mesh.wait_instances("batch", 1);
+            third.stop();
+        }
+        assert!(!stopping.is_finished());
+        second.stop();
+    });
+}
+
 #[test]
 fn an_instance_follows_the_socket_that_its_command_listens_on() {
     let mesh = SecureMesh::for_services(1);

@@ -368,9 +368,14 @@ impl LocalInstance {
         }
     }
 
+    /// Its calls, under each id that it has had.
+    pub(crate) fn calls(&self) -> impl Iterator<Item = &HostedInstance> {
+        self.hosted.iter().map(|(_, it)| it)
+    }
+
     /// Waits until no call is in flight.
     pub(crate) async fn finished(&self) {
-        while self.hosted.iter().any(|(_, it)| it.in_flight() > 0) {
+        while self.calls().any(|it| it.in_flight() > 0) {
             sleep(IN_FLIGHT_POLL_INTERVAL).await;
         }
     }

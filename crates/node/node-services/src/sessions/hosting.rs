@@ -6,9 +6,10 @@ use std::pin::pin;
 use std::time::Duration;
 
 use proxy_config::Address;
-use proxy_config::compiled::{self, ProbeMode, ResourceName, ServiceProtocol};
+use proxy_config::compiled::{self, ProbeMode, ResourceName};
+use proxy_server::HostedInstance;
 use service_local::protocol::{Instance, Listen, NodeMessage};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::hazards::{self, HIDDEN_REMEDY};
 use super::listener_owner::{Listener, OwnSocket, OwnerCheck};
@@ -30,8 +31,8 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SLOW_START: Duration = Duration::from_secs(5);
 /// How long a healthy instance waits for a response from the store before it starts without one.
 const REGISTRATION_WAIT: Duration = Duration::from_secs(3);
-/// How long the connections of the last instance of a TCP service delay its stop.
-const LAST_INSTANCE_DRAIN: Duration = Duration::from_secs(1);
+/// How long streams delay the stop of a Service's last instance, and how long they outlast it.
+const STREAM_GRACE: Duration = Duration::from_secs(1);
 
 /// The instance of a session.
 pub(super) struct Hosting<'a> {
@@ -107,27 +108,31 @@ impl Hosting<'_> {
         let Some(hosted) = hosted else {
             return self.peer.send(NodeMessage::Drained).await;
         };
-        let mut drain = pin!(hosted.instance.drain());
-        let is_finished = tokio::select! {
-            () = &mut drain => true,
-            () = self.until_last_tcp_instance() => false,
-        };
+        let instance = &hosted.instance;
+        instance.withdraw().await;
+        tokio::select! {
+            () = instance.finished() => {}
+            () = self.until_streams_block_service(instance) => {}
+        }
         self.peer.send(NodeMessage::Drained).await;
-        if !is_finished {
-            drain.await;
+        // The command may close its streams properly, but many servers would wait for them.
+        if timeout(STREAM_GRACE, instance.finished()).await.is_err() {
+            instance.calls().for_each(HostedInstance::end_streams);
+            instance.finished().await;
         }
     }
 
-    /// Idle TCP connections never finish, and without another instance the service is down while
-    /// the drain waits for them. So the command gets to close them itself.
-    async fn until_last_tcp_instance(&self) {
+    /// Streams may never finish, and without another instance the Service is down while the drain
+    /// waits for them.
+    async fn until_streams_block_service(&self, instance: &LocalInstance) {
+        let has_only_streams = || instance.calls().all(HostedInstance::has_only_streams);
         loop {
-            sleep(LAST_INSTANCE_DRAIN).await;
-            if let Some(service) = self.catalog.config().services.get(self.service)
-                && service
-                    .all_ports
-                    .iter()
-                    .any(|it| it.protocol == ServiceProtocol::Tcp)
+            // A unary gRPC call looks like a stream for a moment, so check twice.
+            let had_only_streams = has_only_streams();
+            sleep(STREAM_GRACE).await;
+            if had_only_streams
+                && has_only_streams()
+                && let Some(service) = self.catalog.config().services.get(self.service)
                 && !self
                     .catalog
                     .instances_of(service)

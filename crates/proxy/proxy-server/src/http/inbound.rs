@@ -2,7 +2,8 @@
 //!
 //! 1. Authorize it.
 //! 2. Forward it to the instance that its connection is bound to, with the caller's identity.
-//! 3. End it if its permission or the caller's identity is revoked meanwhile.
+//! 3. End it if its permission or the caller's identity is revoked meanwhile, or if it is a stream
+//!    that delays the restart of its Service.
 //!
 //! This takes the place of [`pipeline::handle`](super::pipeline::handle). Routes, filters and
 //! retries have already been applied by the caller's node.
@@ -99,7 +100,7 @@ async fn deliver<'l, W: ResponseWriter, B: RequestBody>(
     let trace = trace::start(worker, request.routing, head, record);
     let service = request.routing.config.services.get(&peer.instance.service);
     let port = service.and_then(|service| peer.port(service));
-    let (Some(port), Some(_in_flight)) = (port, peer.instance.start_call()) else {
+    let (Some(port), Some(mut in_flight)) = (port, peer.instance.start_call()) else {
         return undelivered("the instance has stopped, or its Service has no such port");
     };
     let hosts = request.listener.router.virtual_hosts();
@@ -133,6 +134,8 @@ async fn deliver<'l, W: ResponseWriter, B: RequestBody>(
     // The record is lent to the forwarding code, and gets its id back afterwards.
     context.request_id = std::mem::take(&mut record.request_id).into();
     context.trace = trace;
+    let is_grpc = context.is_grpc;
+    let is_stream = || upload.is_stream.get() || (is_grpc && upload.awaits_client());
     let ended = {
         let forwarding = pin!(forward_to_instance(
             peer,
@@ -142,25 +145,33 @@ async fn deliver<'l, W: ResponseWriter, B: RequestBody>(
             body,
             record
         ));
-        until_revoked(&call, forwarding).await
+        let permitted = pin!(until_revoked(&call, forwarding));
+        let may_end = head.method != Method::CONNECT;
+        in_flight.run(permitted, is_stream, may_end).await
     };
     record.request_id = context.request_id.into_owned();
 
-    // Step 3. Dropping the future has closed the connection to the instance, and has reset the
-    // stream if the response had started.
-    ended.unwrap_or_else(|denial| {
-        let reply = call.reject(&denial, record);
-        if let Some(upstream) = &record.upstream {
-            upstream.wake_one();
-        }
-        if record.status == 0 {
-            return Outcome::Reply(reply);
-        }
-        record.fail_with_reply(&reply);
-        record.is_truncated = true;
-        record.ended = None;
-        Outcome::Relayed
-    })
+    // Step 3.
+    match ended {
+        Some(Ok(outcome)) => outcome,
+        Some(Err(denial)) => interrupt(call.reject(&denial, record), record),
+        None => interrupt(LocalReply::error(ReplyReason::InstanceStopping), record),
+    }
+}
+
+/// Ends a call whose future was dropped. That has closed the connection to the instance, and has
+/// reset the stream if the response had started.
+fn interrupt(reply: Box<LocalReply>, record: &mut RequestRecord<'_>) -> Outcome {
+    if let Some(upstream) = &record.upstream {
+        upstream.wake_one();
+    }
+    if record.status == 0 {
+        return Outcome::Reply(reply);
+    }
+    record.fail_with_reply(&reply);
+    record.is_truncated = true;
+    record.ended = None;
+    Outcome::Relayed
 }
 
 /// The authority of a CONNECT is ignored, because the connection is bound to one instance.

@@ -4,9 +4,12 @@
 //! peer or the store, so a caller cannot make the node connect anywhere else.
 
 use std::collections::{BTreeMap, HashMap};
+use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::Poll;
 
 use mesh_report::report::Counters;
 use parking_lot::{Mutex, MutexGuard};
@@ -37,6 +40,9 @@ pub(crate) struct InstanceState {
     pub(crate) calls: OnceLock<CallStats>,
     started: AtomicU64,
     finished: AtomicU64,
+    /// The calls in flight that may never finish.
+    streams: AtomicU64,
+    ending_streams: Notify,
     is_closed: AtomicBool,
     is_failing: AtomicBool,
     closing: Notify,
@@ -44,7 +50,10 @@ pub(crate) struct InstanceState {
 
 /// Counts a call as in flight until it is dropped.
 #[derive(Debug)]
-pub(crate) struct CallGuard<'a>(&'a InstanceState);
+pub(crate) struct CallGuard<'a> {
+    instance: &'a InstanceState,
+    is_stream: bool,
+}
 
 /// By service and instance id.
 type Table = HashMap<(ResourceName, Arc<str>), Arc<InstanceState>>;
@@ -60,6 +69,8 @@ impl HostedInstances {
             calls: OnceLock::new(),
             started: AtomicU64::new(0),
             finished: AtomicU64::new(0),
+            streams: AtomicU64::new(0),
+            ending_streams: Notify::new(),
             is_closed: AtomicBool::new(false),
             is_failing: AtomicBool::new(false),
             closing: Notify::new(),
@@ -112,6 +123,16 @@ impl HostedInstance {
         self.started() - finished
     }
 
+    /// Whether every call in flight is a tunnel, a TCP connection, an event stream or a gRPC stream.
+    pub fn has_only_streams(&self) -> bool {
+        self.in_flight() <= self.state.streams.load(Ordering::SeqCst)
+    }
+
+    /// Resets the streams that are in flight, except TCP connections.
+    pub fn end_streams(&self) {
+        self.state.ending_streams.notify_waiters();
+    }
+
     /// The number of calls so far. It stops growing when callers no longer use the instance.
     pub fn started(&self) -> u64 {
         self.state.started.load(Ordering::SeqCst)
@@ -139,7 +160,10 @@ impl InstanceState {
     pub(crate) fn start_call(&self) -> Option<CallGuard<'_>> {
         // Count first: a node that closes the instance and then sees no call must be right.
         self.started.fetch_add(1, Ordering::SeqCst);
-        let guard = CallGuard(self);
+        let guard = CallGuard {
+            instance: self,
+            is_stream: false,
+        };
         (!self.is_closed()).then_some(guard)
     }
 
@@ -169,9 +193,44 @@ impl InstanceState {
     }
 }
 
+impl CallGuard<'_> {
+    /// Awaits `work`, and counts the call as a stream while `is_stream` holds. Returns `None` if it
+    /// `may_end`, and the instance's streams are ended.
+    pub(crate) async fn run<F: Future>(
+        &mut self,
+        mut work: Pin<&mut F>,
+        is_stream: impl Fn() -> bool,
+        may_end: bool,
+    ) -> Option<F::Output> {
+        let mut ending = pin!(self.instance.ending_streams.notified());
+        poll_fn(|cx| {
+            if let Poll::Ready(output) = work.as_mut().poll(cx) {
+                return Poll::Ready(Some(output));
+            }
+            self.set_stream(is_stream());
+            if self.is_stream && may_end {
+                ending.as_mut().poll(cx).map(|()| None)
+            } else {
+                Poll::Pending
+            }
+        })
+        .await
+    }
+
+    fn set_stream(&mut self, is_stream: bool) {
+        let streams = &self.instance.streams;
+        match (std::mem::replace(&mut self.is_stream, is_stream), is_stream) {
+            (false, true) => _ = streams.fetch_add(1, Ordering::SeqCst),
+            (true, false) => _ = streams.fetch_sub(1, Ordering::SeqCst),
+            _ => {}
+        }
+    }
+}
+
 impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
-        self.0.finished.fetch_add(1, Ordering::SeqCst);
+        self.set_stream(false);
+        self.instance.finished.fetch_add(1, Ordering::SeqCst);
     }
 }
 

@@ -156,7 +156,7 @@ async fn try_endpoints<W: ResponseWriter, B: RequestBody>(
                 }
                 if !retries.claim(failure, context.upload) {
                     record.retry_denied = retries.denied;
-                    return Ok(reason.into());
+                    return Ok(request.explain_failure(reason).into());
                 }
                 matches!(failure, NotSent | Refused | Silent)
             }

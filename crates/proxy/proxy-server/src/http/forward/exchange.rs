@@ -42,7 +42,6 @@ use crate::protocol::io::{BodySink, BodySource, ResponseError, ResponseReader, R
 use crate::protocol::message::{Framing, HeadError};
 use crate::protocol::response::ResponseOptions;
 use crate::stats::flags::ResponseFlag;
-use crate::stats::flows::Phase;
 
 /// Why a response that has started did not complete.
 enum Interruption {
@@ -153,7 +152,7 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
 
     /// Records the head that is about to be relayed. `status` is the one before any filter.
     fn record_head(&mut self, status: StatusCode, grpc_status: Option<u16>) {
-        self.request.context.set_phase(Phase::Streaming);
+        self.request.begin_response(self.client.response);
         self.record.upstream_status = status.as_u16();
         self.record.status = self.client.response.status.as_u16();
         self.record.grpc_status = grpc_status;

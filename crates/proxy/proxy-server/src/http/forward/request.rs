@@ -3,7 +3,10 @@
 use std::rc::Rc;
 
 use http::{Method, Version};
-use proxy_config::compiled::{Cluster, HeaderChange, HostChange, Labels, PathChange, UpstreamHttp};
+use http_head::Token;
+use proxy_config::compiled::{
+    Cluster, HeaderChange, HostChange, Labels, PathChange, ServiceProtocol, UpstreamHttp,
+};
 use proxy_trace::Trace;
 use smallvec::SmallVec;
 
@@ -14,13 +17,18 @@ use super::headers::OutgoingHead;
 use super::upgrade::UpgradeHandshake;
 use crate::cluster::{Endpoint, Upstream};
 use crate::http::filter::chain::FilterChain;
+use crate::http::reply::ReplyReason;
 use crate::http::request::context::RequestContext;
 use crate::http::request::head::CowHead;
 use crate::http::request::hops;
 use crate::http::request::target::Target;
 use crate::protocol::grpc;
-use crate::protocol::message::{Framing, RequestHead, Upgrade};
+use crate::protocol::message::{Framing, RequestHead, ResponseHead, Upgrade};
 use crate::stats::calls::CallCounters;
+use crate::stats::flows::Phase;
+
+/// The prefixes of the content types of responses that may never end.
+const STREAM_TYPES: [&[u8]; 2] = [b"text/event-stream", b"application/grpc"];
 
 /// What all attempts at one cluster share. Each mirror has one of its own.
 #[derive(Clone)]
@@ -96,6 +104,36 @@ impl<'a> UpstreamRequest<'a> {
     #[inline]
     pub(super) fn http(&self) -> UpstreamHttp {
         self.upstream.cluster.http_for(self.context.is_grpc)
+    }
+
+    /// Records that `response` is about to be relayed.
+    #[inline]
+    pub(super) fn begin_response(&self, response: &ResponseHead) {
+        self.context.set_phase(Phase::Streaming);
+        if self.instance.is_some()
+            && let Some(kind) = response.headers.get(Token::ContentType)
+        {
+            let is_stream = STREAM_TYPES.iter().any(|prefix| {
+                let start = kind.as_bytes().get(..prefix.len());
+                start.is_some_and(|it| it.eq_ignore_ascii_case(prefix))
+            });
+            self.context.upload.is_stream.set(is_stream);
+        }
+    }
+
+    /// Names the likely cause if a gRPC call has failed at an instance that gets HTTP/1.1. Some
+    /// servers do accept gRPC that way, so the version is not changed for them.
+    pub(super) fn explain_failure(&self, reason: ReplyReason) -> ReplyReason {
+        let is_http1_instance = match &self.upstream.cluster.service {
+            Some(service) => service.protocol == ServiceProtocol::Http,
+            None => self.instance.is_some() && self.http() == UpstreamHttp::H1,
+        };
+        match reason {
+            _ if !self.is_grpc || !is_http1_instance => reason,
+            ReplyReason::UpstreamReset => ReplyReason::GrpcOverHttp1Reset,
+            ReplyReason::InvalidResponse => ReplyReason::GrpcOverHttp1Invalid,
+            _ => reason,
+        }
     }
 
     /// Makes the request ask the upstream for `upgrade`.

@@ -37,6 +37,8 @@ pub(crate) struct UploadState {
     pub(crate) is_last_attempt: Cell<bool>,
     /// 100 Continue was sent to the client.
     pub(crate) has_sent_continue: Cell<bool>,
+    /// A service instance has accepted a tunnel, or begun a response that may never end.
+    pub(crate) is_stream: Cell<bool>,
 }
 
 impl UploadState {
@@ -53,6 +55,7 @@ impl UploadState {
             is_resendable: Cell::new(true),
             is_last_attempt: Cell::new(false),
             has_sent_continue: Cell::new(false),
+            is_stream: Cell::new(false),
         }
     }
 
