@@ -16,6 +16,7 @@ listeners: [default/http]
 domains: [blog.internal]
 routes: [{ respond: { status: 200, body: %s } }]
 """
+SHARED = "{kind: Cluster, name: shared, endpoints: ['%s:9000'], edge_namespaces: [%s]}"
 
 
 def check_impact(deployment: Deployment) -> None:
@@ -68,3 +69,12 @@ def check_team(deployment: Deployment) -> None:
     ):
         done = team.attempt("skein", *apply, stdin=BLOG.replace(own, foreign).replace("%s", "x"))
         confirm(done.returncode == 3 and problem in done.stderr, f"the team may not use {foreign}")
+
+    laptop.skein("apply", "-f", "-", stdin=SHARED % (laptop.address, "blog"))
+    borrowed = BLOG.replace("routes: [", "routes: [{ match: { path: /shared }, to: default/shared }, ") % "welcome"
+    team.skein(*apply, stdin=borrowed)
+    report = laptop.skein("apply", "-f", "-", "--wait=60s", stdin=SHARED % (laptop.address, ""))
+    confirm("withdrawn from `blog`" in report and is_served("welcome"), "the owner takes back a Cluster that is in use")
+    team.skein("config", "rollback")
+    confirm(team.attempt("skein", *apply, stdin=borrowed).returncode == 3, "the team cannot route to it again")
+    laptop.skein("config", "delete", "cluster", "shared")
