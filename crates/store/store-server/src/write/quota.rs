@@ -96,6 +96,11 @@ impl Quota {
     }
 
     fn is_full_with(&self, image: &Image) -> bool {
+        // The events of the newest revision cannot be compacted before another write, and the
+        // tombstones of one large delete can fill the quota.
+        if image.compact_revision() == image.revision() {
+            return current_bytes(image) >= self.bytes;
+        }
         image.resident_bytes() - image.key_history_bytes() >= self.bytes
     }
 
