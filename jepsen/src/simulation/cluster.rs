@@ -10,6 +10,7 @@ use rand::rngs::SmallRng;
 use store_api::etcdserverpb::PutRequest;
 use store_client::{Client, ClientOptions};
 use store_raft::{RaftStatus, Role, Store};
+use store_server::Limits;
 use store_sim::wait_for;
 use tokio::task::JoinHandle;
 
@@ -54,13 +55,14 @@ pub(super) async fn write(client: &Client, key: &str, limit: Duration) -> Option
 
 impl Cluster {
     /// Draws the size and the hardware of a cluster, and bootstraps it.
-    pub(super) async fn form(rng: &mut SmallRng) -> anyhow::Result<Self> {
+    pub(super) async fn form(rng: &mut SmallRng, limits: Limits) -> anyhow::Result<Self> {
         let (size, snapshot_entries) = (pick(rng, [3, 3, 3, 3, 5]), pick(rng, [20, 60, 10_000]));
         let [latency, jitter, disk_latency] = [[0, 0, 5, 40], [0, 0, 5, 30], [0, 2, 10, 40]]
             .map(|it| Duration::from_millis(pick(rng, it)));
         tracing::info!(size, snapshot_entries, ?latency, ?jitter, ?disk_latency);
         let mesh = Arc::new(Mesh {
             snapshot_entries,
+            limits,
             running: Default::default(),
         });
         let cluster = Self {

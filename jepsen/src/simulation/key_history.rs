@@ -19,10 +19,14 @@ use store_api::etcdserverpb::request_op::Request;
 use store_api::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest,
 };
+use store_api::keyspb::key_changes_client::KeyChangesClient;
 use store_api::keyspb::keys_client::KeysClient;
 use store_api::keyspb::plan_restore_request::Target;
-use store_api::keyspb::{Change, CommitRequest, HistoryRequest, PlanRestoreRequest, Selection};
+use store_api::keyspb::{
+    Change, CommitRequest, HistoryRequest, PartialRestore, PlanRestoreRequest, Selection,
+};
 use store_client::{Client, ClientError, Code, prefix_end};
+use store_raft::Store;
 use store_sim::wait_for;
 use tokio::time::sleep;
 
@@ -30,8 +34,12 @@ use self::versions::{KEPT, Versions};
 use super::cluster::{Cluster, LONG_DEADLINE, RECOVERY_TIMEOUT, client, pick, write};
 use crate::workload::TestContext;
 
+/// Small enough to fill, and larger than what the other workloads write.
+pub(super) const QUOTA: u64 = 2 << 20;
 const PREFIX: &str = "history/";
 const KEYS: [&str; 4] = ["history/a", "history/b", "history/c/1", "history/c/2"];
+const FLOOD_PREFIX: &str = "history/tmp/";
+const FLOOD_VALUE_BYTES: usize = 128 << 10;
 const INTERVAL: Duration = Duration::from_millis(200);
 /// A restore undoes fewer writes than this.
 const UNDONE_MAX: usize = 12;
@@ -84,7 +92,7 @@ impl HistoryClient {
     }
 
     /// Compacts the store, so that each server must respond from what the policy has kept.
-    pub(super) async fn check_servers(self, cluster: &Cluster) -> anyhow::Result<Compared> {
+    pub(super) async fn check_servers(mut self, cluster: &Cluster) -> anyhow::Result<Compared> {
         let revision = write(&self.reader, "compacted", RECOVERY_TIMEOUT).await;
         self.compact(revision.context("the last write failed")?)
             .await;
@@ -104,7 +112,47 @@ impl HistoryClient {
                 "{ip} has the times and authors {stamps:?}, not {expected:?}"
             );
         }
+        Box::pin(self.undo_after_flood(cluster)).await?;
         Ok(self.compared)
+    }
+
+    /// Asks whether one mistake can be undone after a sync job, a hot key and a full store.
+    async fn undo_after_flood(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
+        if self.revisions.is_empty() {
+            return Ok(());
+        }
+        let good = self.put(KEYS[2].into(), "good".into()).await?;
+        for number in 0..=2 * KEPT {
+            self.put(KEYS[2].into(), "bad".into()).await?;
+            self.put(KEYS[0].into(), number.to_string().into()).await?;
+        }
+        let (keys, value) = (self.writer.keys(), Bytes::from(vec![0; FLOOD_VALUE_BYTES]));
+        for number in 0.. {
+            let key = format!("{FLOOD_PREFIX}{number}");
+            match keys.put(key, value.clone()).await {
+                Ok(_) => {}
+                Err(ClientError::Answered {
+                    code: Code::ResourceExhausted,
+                    ..
+                }) => break,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let is_small = |store: Store| store.image().key_history_bytes() < QUOTA / 8;
+        let has_shrunk = async || cluster.stores().all(is_small).then_some(());
+        (wait_for(RECOVERY_TIMEOUT, has_shrunk).await).context("the key history did not shrink")?;
+        self.compact(self.delete_prefix(FLOOD_PREFIX).await?).await;
+
+        let plan = plan(&self.writer, "history/c/", good).await?;
+        let request = plan.plan.and_then(|it| it.commit).unwrap_or_default();
+        commit(&self.writer, &request).await?;
+        let stored = self.writer.keys().list(KEYS[2]).await?;
+        ensure!(
+            plan.missing.is_empty() && stored.iter().map(|it| &it.value).eq(["good"]),
+            "after a flood, a restore missed {:?} and gave {stored:?}",
+            plan.missing
+        );
+        Ok(())
     }
 
     async fn step(&mut self) -> anyhow::Result<()> {
@@ -115,16 +163,21 @@ impl HistoryClient {
             self.revisions.push(revision);
             return Ok(());
         };
-        match self.rng.random_range(0..16) {
+        match self.rng.random_range(0..18) {
             0..4 => {
                 let (key, value) = (pick(&mut self.rng, KEYS), self.draw_value());
-                let revision = self.writer.keys().put(key, value.clone()).await?;
-                self.record(revision, [(Bytes::from(key), Some(value))]);
+                self.put(key.into(), value).await?;
             }
             4..6 => self.delete().await?,
             6..9 => self.transact().await?,
             9..12 => self.restore().await?,
             12 => self.compact(newest).await,
+            13 => self.sync(newest).await?,
+            14 => {
+                for number in 0..=KEPT {
+                    self.put(KEYS[0].into(), number.to_string().into()).await?;
+                }
+            }
             _ => {
                 if let Ok(changes) = history(&self.reader).await {
                     self.versions.check(&changes)?;
@@ -147,20 +200,36 @@ impl HistoryClient {
         }
     }
 
+    async fn put(&mut self, key: Bytes, value: Bytes) -> anyhow::Result<i64> {
+        let revision = self.writer.keys().put(key.clone(), value.clone()).await?;
+        self.record(revision, [(key, Some(value))]);
+        Ok(revision)
+    }
+
+    /// Writes every current value again.
+    async fn sync(&mut self, newest: i64) -> anyhow::Result<()> {
+        for (key, value) in self.versions.state_at(newest) {
+            self.put(key, value).await?;
+        }
+        Ok(())
+    }
+
     async fn delete(&mut self) -> anyhow::Result<()> {
         let prefix = pick(&mut self.rng, [PREFIX, "history/c/", KEYS[0], KEYS[2]]);
+        let revision = self.delete_prefix(prefix).await?;
+        let keys = KEYS.into_iter().filter(|key| key.starts_with(prefix));
+        self.record(revision, keys.map(|key| (Bytes::from(key), None)));
+        Ok(())
+    }
+
+    async fn delete_prefix(&self, prefix: &'static str) -> anyhow::Result<i64> {
         let request = DeleteRangeRequest {
             key: prefix.into(),
             range_end: prefix_end(prefix.as_bytes()),
             prev_kv: false,
         };
         let header = self.writer.delete_range(request).await?.header;
-        let keys = KEYS.into_iter().filter(|key| key.starts_with(prefix));
-        self.record(
-            header.context("no header")?.revision,
-            keys.map(|key| (Bytes::from(key), None)),
-        );
-        Ok(())
+        Ok(header.context("no header")?.revision)
     }
 
     async fn transact(&mut self) -> anyhow::Result<()> {
@@ -192,23 +261,29 @@ impl HistoryClient {
             .rng
             .random_range(0..self.revisions.len().min(UNDONE_MAX));
         let target = self.revisions[undone];
-        let request = match plan(&self.reader, target).await {
-            Ok(request) => request,
+        let plan = match plan(&self.reader, PREFIX, target).await {
+            Ok(plan) => plan,
             Err(ClientError::Answered {
                 code: Code::FailedPrecondition,
                 message,
-            }) => {
-                let is_compacted = target < self.context.compacted.load(Ordering::Relaxed);
-                if is_compacted && !self.versions.is_kept(target) {
-                    return Ok(());
-                }
-                bail!(
-                    "cannot restore revision {target} of {:?}: {message}",
-                    self.versions
-                );
-            }
+            }) => bail!("cannot restore revision {target}: {message}"),
             Err(_) => return Ok(()),
         };
+        let is_compacted = target < self.context.compacted.load(Ordering::Relaxed);
+        let may_miss = |key| is_compacted && !self.versions.is_kept(key, target);
+        ensure!(
+            plan.forgotten_revision == 0 && plan.missing.iter().all(may_miss),
+            "revision {target} of {:?} gave {plan:?}",
+            self.versions
+        );
+        let (mut expected, mut skipped) = (
+            self.versions.state_at(target),
+            self.versions.state_at(i64::MAX),
+        );
+        expected.retain(|key, _| !plan.missing.contains(key));
+        skipped.retain(|key, _| plan.missing.contains(key));
+        expected.append(&mut skipped);
+        let request = plan.plan.and_then(|it| it.commit).unwrap_or_default();
         let has_writes = !request.writes.is_empty();
         if has_writes {
             let revision = commit(&self.writer, &request).await?;
@@ -219,7 +294,6 @@ impl HistoryClient {
         }
         if let Ok(stored) = self.reader.keys().list(PREFIX).await {
             let stored: BTreeMap<_, _> = stored.into_iter().map(|it| (it.key, it.value)).collect();
-            let expected = self.versions.state_at(target);
             ensure!(
                 stored == expected,
                 "restoring revision {target} gave {stored:?}, not {expected:?}"
@@ -242,9 +316,9 @@ impl HistoryClient {
     }
 }
 
-fn selection() -> Selection {
+fn selection(prefix: &'static str) -> Selection {
     Selection {
-        key: PREFIX.into(),
+        key: prefix.into(),
         prefix: true,
     }
 }
@@ -253,7 +327,7 @@ fn selection() -> Selection {
 async fn history(client: &Client) -> Result<Vec<Change>, ClientError> {
     let response = client.read(|channel| async move {
         let request = HistoryRequest {
-            selection: Some(selection()),
+            selection: Some(selection(PREFIX)),
             ..Default::default()
         };
         KeysClient::new(channel).history(request).await
@@ -261,15 +335,19 @@ async fn history(client: &Client) -> Result<Vec<Change>, ClientError> {
     Ok(response.await?.into_inner().changes)
 }
 
-async fn plan(client: &Client, revision: i64) -> Result<CommitRequest, ClientError> {
+async fn plan(
+    client: &Client,
+    prefix: &'static str,
+    revision: i64,
+) -> Result<PartialRestore, ClientError> {
     let response = client.read(|channel| async move {
         let request = PlanRestoreRequest {
-            selection: Some(selection()),
+            selection: Some(selection(prefix)),
             target: Some(Target::Revision(revision)),
         };
-        KeysClient::new(channel).plan_restore(request).await
+        KeyChangesClient::new(channel).plan_restore(request).await
     });
-    Ok(response.await?.into_inner().commit.unwrap_or_default())
+    Ok(response.await?.into_inner())
 }
 
 async fn commit(client: &Client, request: &CommitRequest) -> Result<i64, ClientError> {

@@ -11,11 +11,12 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use store_api::etcdserverpb::{CompactionRequest, PutRequest};
 use store_client::{Client, ClientError};
+use store_server::Limits;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::cluster::{Cluster, LONG_DEADLINE, client, pick};
-use super::key_history::{Compared, HistoryClient};
+use super::key_history::{Compared, HistoryClient, QUOTA};
 use super::lease_holder::{LeaseHolder, Renewal};
 use super::{episode, lock_holder, reverts};
 use crate::access::{Access, Cli};
@@ -33,7 +34,12 @@ const COUNT_INTERVAL: Duration = Duration::from_millis(400);
 /// Fails with the first violation.
 pub(super) async fn run(seed: u64) -> anyhow::Result<Compared> {
     let rng = &mut SmallRng::seed_from_u64(seed);
-    let cluster = Cluster::form(rng).await?;
+    let has_history = seed % 4 == 1;
+    let mut limits = Limits::default();
+    if has_history {
+        limits.quota_bytes = QUOTA;
+    }
+    let cluster = Cluster::form(rng, limits).await?;
     if seed.is_multiple_of(4) {
         reverts::run(&cluster, rng).await?;
         return Ok(Compared::default());
@@ -64,8 +70,7 @@ pub(super) async fn run(seed: u64) -> anyhow::Result<Compared> {
         )
     });
     let workloads = workloads.collect();
-    let history =
-        (seed % 4 == 1).then(|| tokio::spawn(HistoryClient::new(&cluster, &context).run()));
+    let history = has_history.then(|| tokio::spawn(HistoryClient::new(&cluster, &context).run()));
     sleep(WARM_UP).await;
     let mut is_settled = true;
     while context.clock.now() < FAULTS_END {

@@ -31,6 +31,7 @@ const JOIN_INTERVAL: Duration = Duration::from_millis(500);
 /// What the servers of a run share. It stands in for gossip, which is never wrong here.
 pub(super) struct Mesh {
     pub(super) snapshot_entries: u64,
+    pub(super) limits: Limits,
     pub(super) running: Mutex<BTreeMap<Ipv4Addr, Store>>,
 }
 
@@ -159,7 +160,7 @@ impl Server {
             store.clone(),
             mesh.clone(),
             mesh.clone(),
-            Limits::default(),
+            mesh.limits.clone(),
             shutdown.clone(),
             channels,
         );

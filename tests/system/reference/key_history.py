@@ -14,6 +14,8 @@ REVISION_FILE = "prices.revision"
 def write_and_delete(deployment: Deployment) -> None:
     for key, value in PRICES.items():
         deployment.operate("put", key, value)
+        # A sync job repeats the value, so the history must still name its first author.
+        deployment.laptop.run(*_etcdctl(deployment), "put", key, value)
     _delete(deployment)
 
 

@@ -22,6 +22,8 @@ pub enum EventKind {
     Endpoint,
     /// A certificate.
     Certificate,
+    /// The store's data.
+    Store,
     /// The beginning or the end of a problem.
     Problem,
     /// A node's liveness or membership. The kinds of later versions are read as this one.
@@ -32,13 +34,14 @@ pub enum EventKind {
 
 impl EventKind {
     /// Every kind.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Election,
         Self::Node,
         Self::Config,
         Self::Rollout,
         Self::Endpoint,
         Self::Certificate,
+        Self::Store,
         Self::Problem,
     ];
 
@@ -51,6 +54,7 @@ impl EventKind {
             Self::Rollout => "rollout",
             Self::Endpoint => "endpoint",
             Self::Certificate => "certificate",
+            Self::Store => "store",
             Self::Problem => "problem",
         }
     }

@@ -5,3 +5,4 @@
 pub mod certificates;
 pub mod config;
 pub mod endpoints;
+pub mod key_history;

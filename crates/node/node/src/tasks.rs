@@ -22,6 +22,7 @@ use node_config::store_source::StoreSource;
 use node_config::{persist, safety};
 use node_mesh::backup::{BackupStats, ScheduledSnapshots};
 use node_mesh::membership::{Membership, MembershipStatus, known_peers};
+use node_observe::events::key_history;
 use node_observe::rollouts::driver::{Driver, Sources};
 use node_observe::status::handle::StatusHandle;
 use node_observe::status::load::{self, Load};
@@ -101,6 +102,8 @@ pub(crate) fn start_common(node: &Node, status: StatusHandle, outputs: TaskOutpu
 /// Starts the tasks that need the store's server.
 pub(crate) fn start_store_server(node: &Node, store: &Store, server: &StoreServer) {
     node.tasks.spawn("watch hub", server.watch_task());
+    let losses = key_history::record(server.history_losses(), node.data_plane.events.clone());
+    node.tasks.spawn("key history events", losses);
     node.tasks.spawn("autopilot", server.autopilot_task());
     let membership = record_membership(node.info.audit.clone(), store.status_watch());
     node.tasks.spawn("membership audit", membership);

@@ -18,6 +18,7 @@ pub(crate) mod growth;
 pub(crate) mod historical;
 pub(crate) mod import;
 pub(crate) mod key_changes;
+pub(crate) mod key_erasure;
 mod key_policies;
 mod leases;
 pub(crate) mod outline;

@@ -2,9 +2,10 @@
 //!
 //! A key gets a list of versions at its first change within a *scope*. The list starts with the state
 //! before that change, and ends with the current one. So a key without a list has not changed since
-//! its scope's start, and a new policy copies nothing.
+//! its scope's start, and a new policy copies nothing. A put of the same value and lease is no change.
 
 mod retention;
+pub(crate) mod shrinking;
 mod storage;
 
 use std::ops::Bound;
@@ -12,18 +13,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::OrdMap;
-use model::is_application_key;
+use model::{Version, is_application_key};
 
 use crate::changes::KeyEvent;
-use crate::command::keys::Moment;
+use crate::command::keys::{KeysOp, Moment};
+use crate::command::{Command, Op};
 use crate::key_policy::KeyPolicy;
 use crate::key_range::KeyRange;
+use crate::prefixes::prefixes_of;
 use crate::stored::SharedKeyValue;
 
 /// The memory accounted to a version besides its key, value, author and message.
 const VERSION_OVERHEAD: usize = 160;
 
-/// One key's versions, oldest first. There are at least two.
+/// One key's versions, oldest first. Never empty.
 type Versions = Arc<Vec<Arc<KeyVersion>>>;
 
 /// The history of all keys under a policy. Cloning takes constant time.
@@ -39,7 +42,7 @@ pub struct KeyHistory {
 /// A prefix whose changes are recorded. A key belongs to the scope with the longest prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryScope {
-    /// The prefix of a policy, which may have been deleted since.
+    /// The prefix of a policy, which may have been deleted since, or of a split.
     pub prefix: Bytes,
     /// How many earlier versions each key keeps.
     pub versions: u64,
@@ -77,6 +80,22 @@ pub enum Content {
     Erased,
     /// Any number of versions that were dropped.
     Unknown,
+}
+
+impl HistoryScope {
+    /// A *split* is a part of a policy's prefix that has lost versions for space, and so has a later
+    /// start. It is stored as retired at time 0, which 0.5 handles correctly too.
+    fn split(&self, prefix: Bytes) -> Self {
+        Self {
+            prefix,
+            retired_at_ms: Some(0),
+            ..self.clone()
+        }
+    }
+
+    fn is_split(&self) -> bool {
+        self.retired_at_ms == Some(0)
+    }
 }
 
 impl Content {
@@ -149,9 +168,53 @@ impl KeyHistory {
 
     /// The scope that records `key`.
     pub fn scope_of(&self, key: &[u8]) -> Option<&HistoryScope> {
-        self.scopes
-            .iter()
-            .rfind(|scope| key.starts_with(&scope.prefix))
+        self.scopes_of(key).next()
+    }
+
+    /// The scope of `key`, or the one that it was split from.
+    fn owner_of(&self, key: &[u8]) -> Option<&HistoryScope> {
+        self.scopes_of(key)
+            .reduce(|inner, outer| if inner.is_split() { outer } else { inner })
+    }
+
+    /// The scopes that contain `key`, innermost first.
+    fn scopes_of(&self, key: &[u8]) -> impl Iterator<Item = &HistoryScope> {
+        prefixes_of(&self.scopes, key, |it| &it.prefix).map(|index| &self.scopes[index])
+    }
+
+    /// Whether `command` could change a key in a scope, in any branch.
+    pub fn covers(&self, command: &Command) -> bool {
+        match command {
+            Command::Put(put) => self.scope_of(&put.key).is_some(),
+            Command::Delete(delete) => self.intersects(&delete.range),
+            Command::Txn(txn) => txn.ops().any(|op| self.covers_op(op)),
+            _ => false,
+        }
+    }
+
+    fn covers_op(&self, op: &Op) -> bool {
+        match op {
+            Op::Put(put) => self.scope_of(&put.key).is_some(),
+            Op::Delete(delete) => self.intersects(&delete.range),
+            Op::Txn(txn) => txn.ops().any(|op| self.covers_op(op)),
+            Op::Range(_) => false,
+        }
+    }
+
+    fn intersects(&self, range: &KeyRange) -> bool {
+        let next = self.scopes.partition_point(|it| it.prefix < range.start());
+        let mut nearest = (self.scope_of(range.start()).into_iter()).chain(self.scopes.get(next));
+        nearest.any(|scope| range.intersects_prefix(&scope.prefix))
+    }
+
+    /// Whether the history covers the revision of `kv`, and has no version for it.
+    pub(crate) fn omits(&self, kv: &SharedKeyValue) -> bool {
+        let revision = kv.mod_revision;
+        match self.keys.get(kv.key()) {
+            Some(versions) => (versions.iter().rfind(|it| it.since.revision <= revision))
+                .is_some_and(|it| it.since.revision < revision),
+            None => (self.scope_of(kv.key())).is_some_and(|it| it.start.revision < revision),
+        }
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Versions> {
@@ -204,11 +267,21 @@ impl KeyHistory {
         since: Moment,
         author: Option<&Arc<str>>,
         message: Option<&Arc<str>>,
+        cluster: Version,
     ) {
         let key = event.kv.key();
-        let Some(limit) = self.scope_of(key).map(|scope| scope.versions) else {
+        let Some(scope) = self.scope_of(key) else {
             return;
         };
+        let (mut limit, mut changed_by) = (scope.versions, i64::MAX);
+        if cluster >= KeysOp::EVICT_SINCE {
+            if event.prev.as_ref().is_some_and(|it| event.kv.repeats(it)) {
+                return;
+            }
+            limit = self.owner_of(key).map_or(limit, |owner| owner.versions);
+            // A later revision of a key without a list has only repeated its value.
+            changed_by = scope.start.revision;
+        }
         let previous = event.prev.as_ref().filter(|kv| kv.lease == 0);
         let content = Content::of(Some(&event.kv));
         if !is_application_key(key) || previous.is_none() && content.value().is_none() {
@@ -235,7 +308,7 @@ impl KeyHistory {
             self.bytes -= drop_excess(key, &mut list, limit);
             *versions = Arc::new(list);
         } else {
-            let revision = previous.map_or(0, |kv| kv.mod_revision);
+            let revision = previous.map_or(0, |kv| kv.mod_revision.min(changed_by));
             let first = numbered(
                 Moment {
                     revision,

@@ -18,6 +18,7 @@ mod key_range;
 mod key_value;
 mod lease;
 mod machine;
+mod prefixes;
 mod stored;
 
 pub use auth::{
@@ -43,10 +44,12 @@ pub use image::builder::ImageBuilder;
 pub use image::cost::SCAN_BUDGET;
 pub use image::delta::Delta;
 pub use image::import::{FinishedImport, Import, ImportMeta};
-pub use image::key_changes::{Erasure, KeyChange};
+pub use image::key_changes::KeyChange;
+pub use image::key_erasure::Erasure;
 pub use image::outline::Outline;
 pub use image::restore::{RestoreError, RestoreTarget, Restored};
 pub use image::{AgreedVersion, Image, ImageMeta};
+pub use key_history::shrinking::Shrinking;
 pub use key_history::{Content, HistoryScope, KeyHistory, KeyVersion};
 pub use key_policy::KeyPolicy;
 pub use key_range::{KeyRange, RangeEnd};

@@ -92,6 +92,11 @@ impl StoredKeyValue {
         self.version == 0
     }
 
+    /// Whether this has the value and the lease of `previous`.
+    pub(crate) fn repeats(&self, previous: &Self) -> bool {
+        !self.is_tombstone() && self.lease == previous.lease && self.value() == previous.value()
+    }
+
     /// Whether this version is indexed for historical reads. Tombstones never are.
     pub(crate) fn is_milestone(&self) -> bool {
         self.version > 0 && self.version % MILESTONE_INTERVAL == 0

@@ -60,6 +60,15 @@ pub struct KeysOp {
     /// Ignored below cluster version 0.6.
     #[prost(string, optional, tag = "10")]
     pub message: Option<String>,
+    /// Makes a trim an eviction. Ignored below cluster version 0.6.
+    #[prost(message, optional, tag = "15")]
+    pub spared: Option<SparedKeys>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct SparedKeys {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub keys: Vec<Bytes>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]

@@ -1,11 +1,17 @@
 //! The leader's task that limits the key history by age and by size.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use lifecycle::Shutdown;
-use store_mvcc::{Command, HistoryScope, Image, KeyPolicy, KeysOp, Proposal, TxnOp};
+use model::ConfigRevision;
+use store_mvcc::{
+    Command, HistoryScope, Image, KeyPolicy, KeysOp, Proposal, Shrinking, TxnOp, printable,
+};
 use store_raft::{Role, Store};
+use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep};
 
 use crate::compaction::{key_history_share, with_headroom};
@@ -17,14 +23,23 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a history outlasts its policy, which a prune or a rollback may delete by mistake.
 const GRACE_PERIOD: Duration = Duration::from_secs(24 * 3600);
+/// The quota divided by this is never dropped for space, even if the store is full.
+const FLOOR_DIVISOR: u64 = 32;
+/// A prefix that keeps losing versions is reported this often.
+const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+/// After this many prefixes in one interval, a report names only the policy's prefix.
+const REPORTED_PARTS_MAX: usize = 16;
+/// The reports that wait for a receiver. Older ones are lost.
+pub(crate) const LOSSES_MAX: usize = 256;
 
 pub(crate) async fn run(
     store: Store,
     policies: Arc<KeyPolicies>,
     quota: u64,
+    losses: broadcast::Sender<Bytes>,
     mut shutdown: Shutdown,
 ) {
-    let mut last_expiry = Instant::now();
+    let (mut last_expiry, mut reported) = (Instant::now(), Reported::default());
     loop {
         tokio::select! {
             biased;
@@ -38,36 +53,84 @@ pub(crate) async fn run(
         }
         if last_expiry.elapsed() >= EXPIRY_INTERVAL {
             last_expiry = Instant::now();
-            let (policies, now_ms) = (policies.clone(), host::wall_clock_ms());
-            commit(&store, move |image| {
-                let scopes = image.key_history().scopes().iter();
-                scopes
-                    .filter_map(|scope| expiry(image, &policies, scope, now_ms))
-                    .collect()
-            })
-            .await;
+            expire(&store, policies.clone()).await;
         }
-        while let Some(bytes) = store.check_image(|image| excess(image, quota))
-            && commit(&store, move |image| {
-                Vec::from_iter(image.key_history().plan_shrinking(bytes))
-            })
-            .await
+        while let Some(excess) = store.check_image(|image| Excess::of(image, quota))
+            && let Some(step) = shrink(&store, excess.target).await
         {
             tracing::info!(
-                bytes,
+                bytes = excess.bytes,
+                prefix = printable(&step.prefix),
                 "dropped old versions of keys to stay within the quota"
             );
+            if let Some(prefix) = reported.admit(step, Instant::now()) {
+                // Only a node has a receiver.
+                let _ = losses.send(prefix);
+            }
         }
     }
 }
 
-/// The bytes to free. It is more than necessary, so that this is rare.
-fn excess(image: &Image, quota: u64) -> Option<u64> {
-    let (bytes, budget) = (
-        image.key_history_bytes(),
-        key_history_share(with_headroom(quota).saturating_sub(current_bytes(image))),
-    );
-    (bytes > budget).then(|| bytes - with_headroom(budget))
+/// How far the key history must shrink. It is more than necessary, so that this is rare.
+struct Excess {
+    bytes: u64,
+    target: u64,
+}
+
+impl Excess {
+    fn of(image: &Image, quota: u64) -> Option<Self> {
+        let share = key_history_share(with_headroom(quota).saturating_sub(current_bytes(image)));
+        let (size, floor) = (image.key_history_bytes(), quota / FLOOR_DIVISOR);
+        let target = with_headroom(share).max(floor);
+        (size > share.max(floor + floor / 16)).then(|| Self {
+            bytes: size - target,
+            target,
+        })
+    }
+}
+
+/// When each prefix's loss was last reported.
+#[derive(Default)]
+struct Reported(BTreeMap<Bytes, Instant>);
+
+impl Reported {
+    /// The prefix to report for `step`, unless it was reported recently.
+    fn admit(&mut self, step: Shrinking, now: Instant) -> Option<Bytes> {
+        self.0.retain(|_, at| now - *at < REPORT_INTERVAL);
+        let is_named = self.0.len() < REPORTED_PARTS_MAX || self.0.contains_key(&step.prefix);
+        let prefix = if is_named {
+            step.prefix
+        } else {
+            step.policy_prefix
+        };
+        let is_new = !self.0.contains_key(&prefix);
+        self.0.entry(prefix.clone()).or_insert(now);
+        is_new.then_some(prefix)
+    }
+}
+
+/// Returns the step that was applied, if any.
+async fn shrink(store: &Store, target: u64) -> Option<Shrinking> {
+    let image = store.image();
+    let guard = image.config_revision();
+    let plan = move || (image.key_history()).plan_shrinking(target, image.cluster_version());
+    let step = host::spawn_blocking(plan).await.ok()??;
+    commit(store, step.op.clone(), guard).await.then_some(step)
+}
+
+/// Drops the versions that are too old, and the scopes of deleted policies.
+async fn expire(store: &Store, policies: Arc<KeyPolicies>) {
+    let (image, now_ms) = (store.image(), host::wall_clock_ms());
+    let guard = image.config_revision();
+    let ops = host::spawn_blocking(move || {
+        let scopes = image.key_history().scopes().iter();
+        Vec::from_iter(scopes.filter_map(|scope| expiry(&image, &policies, scope, now_ms)))
+    });
+    for op in ops.await.unwrap_or_default() {
+        if !commit(store, op, guard).await {
+            return;
+        }
+    }
 }
 
 fn expiry(
@@ -87,27 +150,37 @@ fn expiry(
     })
 }
 
-/// Returns whether `plan` found operations, and they were applied.
-async fn commit(store: &Store, plan: impl FnOnce(&Image) -> Vec<KeysOp> + Send + 'static) -> bool {
-    let image = store.image();
-    let config_guard = Some(image.config_revision());
-    let ops = host::spawn_blocking(move || plan(&image))
-        .await
-        .unwrap_or_default();
-    let has_ops = !ops.is_empty();
-    for op in ops {
-        let proposal = Proposal {
-            keys: Some(Box::new(op)),
-            config_guard,
-            ..Proposal::internal(Command::Txn(TxnOp::default()))
+/// Returns whether `op` was applied.
+async fn commit(store: &Store, op: KeysOp, guard: ConfigRevision) -> bool {
+    let proposal = Proposal {
+        keys: Some(Box::new(op)),
+        config_guard: Some(guard),
+        ..Proposal::internal(Command::Txn(TxnOp::default()))
+    };
+    let outcome = store.propose(&proposal).await;
+    outcome.is_ok_and(|outcome| outcome.result.is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loss_is_reported_once_in_an_interval_and_hides_no_other_policy() {
+        let (mut reported, start) = (Reported::default(), Instant::now());
+        let mut admit = |policy: &'static str, part: usize, now| {
+            let step = Shrinking {
+                op: KeysOp::DropScope(Bytes::new()),
+                policy_prefix: policy.into(),
+                prefix: format!("{policy}{part}/").into(),
+            };
+            reported.admit(step, now)
         };
-        if !store
-            .propose(&proposal)
-            .await
-            .is_ok_and(|outcome| outcome.result.is_ok())
-        {
-            return false;
-        }
+        let all = Vec::from_iter((0..2_000).filter_map(|step| admit("a/", step / 2, start)));
+        assert_eq!(all[..2], ["a/0/", "a/1/"]);
+        assert_eq!(all[REPORTED_PARTS_MAX..], ["a/"]);
+        assert_eq!(admit("b/", 0, start).unwrap(), "b/");
+        assert_eq!(admit("a/", 0, start + REPORT_INTERVAL / 2), None);
+        assert_eq!(admit("a/", 0, start + REPORT_INTERVAL).unwrap(), "a/0/");
     }
-    has_ops
 }

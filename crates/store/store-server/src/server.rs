@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use bytes::Bytes;
 use lifecycle::Shutdown;
 use model::NodeId;
 use rpc::{CallMetrics, Handler, MessageLimits, Services};
@@ -22,7 +23,7 @@ use store_api::v3lockpb::lock_server::LockServer;
 use store_mvcc::{Caller, Command, Image};
 use store_raft::Store;
 use telemetry::Registry;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, broadcast};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -82,6 +83,7 @@ pub struct StoreServer {
     limits: Limits,
     shutdown: Shutdown,
     removal: Option<Arc<dyn MemberRemoval>>,
+    history_losses: broadcast::Sender<Bytes>,
 }
 
 impl StoreServer {
@@ -135,7 +137,14 @@ impl StoreServer {
             limits,
             shutdown,
             removal: None,
+            history_losses: broadcast::Sender::new(key_retention::LOSSES_MAX),
         }
+    }
+
+    /// The prefixes whose key history this node drops for space, as the leader. Each is sent at most
+    /// once in ten minutes.
+    pub fn history_losses(&self) -> broadcast::Receiver<Bytes> {
+        self.history_losses.subscribe()
     }
 
     /// A server whose client services pass `MemberRemove` to `removal`.
@@ -443,6 +452,7 @@ impl StoreServer {
             self.store.clone(),
             self.writer.policies(),
             self.limits.quota_bytes,
+            self.history_losses.clone(),
             self.shutdown.clone(),
         );
         async move {

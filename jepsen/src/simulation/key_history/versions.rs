@@ -22,10 +22,10 @@ struct Version {
 pub(super) struct Versions(BTreeMap<Bytes, Vec<Version>>);
 
 impl Versions {
-    /// Deleting a missing key makes no version.
+    /// Deleting a missing key makes no version, and neither does repeating a value.
     pub(super) fn record(&mut self, revision: i64, key: Bytes, value: Option<Bytes>) {
         let versions = self.0.entry(key).or_default();
-        if value.is_some() || versions.first().is_some_and(|it| it.value.is_some()) {
+        if value.as_ref() != versions.first().and_then(|it| it.value.as_ref()) {
             versions.insert(0, Version { revision, value });
         }
     }
@@ -38,10 +38,10 @@ impl Versions {
         entries.collect()
     }
 
-    /// Whether the policy keeps every key's state at `revision`.
-    pub(super) fn is_kept(&self, revision: i64) -> bool {
-        let mut oldest = self.0.values().filter_map(|versions| versions.get(KEPT));
-        oldest.all(|it| it.revision <= revision)
+    /// Whether the policy keeps the state of `key` at `revision`.
+    pub(super) fn is_kept(&self, key: &Bytes, revision: i64) -> bool {
+        let oldest = self.0.get(key).and_then(|versions| versions.get(KEPT));
+        oldest.is_none_or(|it| it.revision <= revision)
     }
 
     /// Each key must have its newest versions, without a gap. Until a compaction, these may be

@@ -15,7 +15,7 @@ export const events = {
     choice("kind", "Kind", [
       ["", "All"], ["problem", "Problems"],
       ["election", "Elections"], ["node", "Nodes"], ["config", "Config"], ["rollout", "Roll-outs"],
-      ["endpoint", "Endpoints"], ["certificate", "Certificates"],
+      ["endpoint", "Endpoints"], ["certificate", "Certificates"], ["store", "Store"],
     ]),
     activeFilter("node", "Node"),
   ],

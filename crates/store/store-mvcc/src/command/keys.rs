@@ -1,5 +1,6 @@
 //! What a transaction can carry besides its operations, for the commands on applications' keys.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -25,6 +26,16 @@ pub enum KeysOp {
         /// Versions that were replaced up to this moment are dropped.
         through: Moment,
     },
+    /// Drops old versions for space. Below [`KeysOp::EVICT_SINCE`] it acts as [`KeysOp::Trim`],
+    /// which is how older members read it.
+    Evict {
+        /// A part of one policy's prefix.
+        prefix: Bytes,
+        /// Versions that were replaced up to this moment are dropped.
+        through: Moment,
+        /// The keys that lose nothing.
+        spared: BTreeSet<Bytes>,
+    },
     /// Drops the scope with this prefix, unless it has a policy again.
     DropScope(Bytes),
 }
@@ -32,6 +43,9 @@ pub enum KeysOp {
 impl KeysOp {
     /// The cluster version that has these operations and key policies.
     pub const SINCE: Version = Version { major: 0, minor: 5 };
+    /// The cluster version that has [`KeysOp::Evict`]. From then on, a repeated put adds no version,
+    /// and a trim keeps the version of a current value.
+    pub const EVICT_SINCE: Version = Version { major: 0, minor: 6 };
     /// The cluster version that records [`Expectation::message`].
     pub const MESSAGES_SINCE: Version = Version { major: 0, minor: 6 };
     /// The length limit of a message. The history accounts it to each key.

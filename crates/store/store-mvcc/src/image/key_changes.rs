@@ -1,7 +1,7 @@
 //! Lists the changes of applications' keys, from the key history and the store's revisions together.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::iter::successors;
 use std::sync::Arc;
 
@@ -29,15 +29,6 @@ pub struct KeyChange {
     pub before: Content,
     /// What it held afterwards.
     pub after: Content,
-}
-
-/// What it takes to erase earlier values of a key.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Erasure {
-    /// The revisions that wrote them.
-    pub revisions: BTreeSet<i64>,
-    /// A compaction to this revision removes them from the store's revisions. 0 if none is there.
-    pub compact_revision: i64,
 }
 
 /// The order of a list: newest first, then by key.
@@ -113,6 +104,9 @@ impl Image {
                     break;
                 }
                 let before = match self.predecessor(kv) {
+                    Some(previous) if kv.repeats(previous) => continue,
+                    // It may have repeated the value that was compacted.
+                    None if kv.version != 1 && self.key_history.omits(kv) => continue,
                     None if kv.version != 1 => Content::Unknown,
                     previous => Content::of(previous),
                 };
@@ -137,35 +131,6 @@ impl Image {
             }
         }
         page.changes.into_values().collect()
-    }
-
-    /// Finds the earlier value of `key` that `revision` wrote, or all earlier values.
-    pub fn plan_erasure(&self, key: &Bytes, revision: Option<i64>) -> Erasure {
-        let is_selected = |written: &i64| revision.is_none_or(|it| it == *written);
-        let earlier = self
-            .key_history
-            .get(key)
-            .into_iter()
-            .flat_map(|versions| versions.iter().rev().skip(1));
-        let values = earlier.filter(|it| it.content.value().is_some());
-        let mut erasure = Erasure {
-            revisions: values
-                .map(|it| it.since.revision)
-                .filter(is_selected)
-                .collect(),
-            compact_revision: 0,
-        };
-        for kv in self.generations(&KeyRange::key(key.clone())).flatten() {
-            if let Some(written) = self
-                .predecessor(kv)
-                .map(|it| it.mod_revision)
-                .filter(is_selected)
-            {
-                erasure.revisions.insert(written);
-                erasure.compact_revision = erasure.compact_revision.max(kv.mod_revision);
-            }
-        }
-        erasure
     }
 
     /// For each time that an application key in `range` was created, its versions, newest first.

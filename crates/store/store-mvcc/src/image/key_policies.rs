@@ -1,8 +1,10 @@
 //! Keeps an image's key policies and key history up to date, and checks expectations.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::{KEY_POLICY_PREFIX, is_application_key};
+use smallvec::SmallVec;
 
 use crate::auth::Caller;
 use crate::command::keys::{Expectation, KeysOp, Moment};
@@ -12,12 +14,23 @@ use crate::image::{Image, ImageMeta};
 use crate::key_history::KeyHistory;
 use crate::key_policy::KeyPolicy;
 use crate::key_range::KeyRange;
+use crate::prefixes::prefixes_of;
 use crate::stored::SharedKeyValue;
 
 impl Image {
-    /// The policies, ordered by name.
+    /// The policies, ordered by prefix.
     pub fn key_policies(&self) -> &[KeyPolicy] {
         &self.key_policies
+    }
+
+    /// The policies that cover a put in any branch of `command`.
+    pub fn key_policies_for(&self, command: &Command) -> Vec<&KeyPolicy> {
+        let mut indexes = BTreeSet::new();
+        command.any_put(|put| {
+            indexes.extend(covering(&self.key_policies, &put.key));
+            false
+        });
+        Vec::from_iter(indexes.into_iter().map(|index| &self.key_policies[index]))
     }
 
     /// The versions that policies keep.
@@ -54,7 +67,7 @@ impl Image {
             }
             Some(op) => {
                 self.auth.check_root(&proposal.caller)?;
-                self.key_history.apply(op);
+                self.key_history.apply(op, self.cluster_version());
             }
         }
         Ok(())
@@ -130,6 +143,7 @@ impl Image {
             }
             _ => None,
         };
+        let cluster = self.cluster_version();
         for index in self.position(after + 1)..self.history.len() {
             let changes = &self.history[index];
             let moment = Moment {
@@ -138,9 +152,9 @@ impl Image {
             };
             for event in &changes.events {
                 self.key_history
-                    .record(event, moment, author.as_ref(), message);
-                let policies = Arc::make_mut(&mut self.key_policies).iter_mut();
-                for policy in policies.filter(|it| it.covers(event.kv.key())) {
+                    .record(event, moment, author.as_ref(), message, cluster);
+                for index in covering(&self.key_policies, event.kv.key()) {
+                    let policy = &mut Arc::make_mut(&mut self.key_policies)[index];
                     policy.size += size(&event.kv);
                     policy.size -= event.prev.as_ref().map_or(0, size);
                 }
@@ -167,12 +181,19 @@ impl Image {
             };
             Some(KeyPolicy { size, ..policy })
         };
-        let policies = self
+        let mut policies: Vec<_> = self
             .live(&KeyRange::prefix(KEY_POLICY_PREFIX))
             .filter_map(load)
             .collect();
+        policies.sort_by(|a, b| a.prefix.cmp(&b.prefix));
         self.key_policies = Arc::new(policies);
     }
+}
+
+/// The indexes of the policies that cover `key`.
+fn covering(policies: &[KeyPolicy], key: &[u8]) -> SmallVec<[usize; 4]> {
+    let matching = prefixes_of(policies, key, |it| &it.prefix);
+    matching.filter(|it| policies[*it].covers(key)).collect()
 }
 
 fn size(kv: &SharedKeyValue) -> u64 {

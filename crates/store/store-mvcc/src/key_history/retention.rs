@@ -1,20 +1,27 @@
 //! Removes versions from the key history. The leader plans that, because it has the clock and the
 //! quota, and every member applies the plan.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use model::SERVICE_KEYS_PREFIX;
+use model::{SERVICE_KEYS_PREFIX, Version};
 
 use super::{Content, HistoryScope, KeyHistory, Versions};
 use crate::command::keys::{KeysOp, Moment};
 use crate::key_range::KeyRange;
 
+/// The most splits of one policy. Beyond that, the oldest one raises the start of its outer scope.
+pub(super) const SPLITS_MAX: usize = 32;
+
 impl KeyHistory {
     /// Plans to drop the versions of a scope that were replaced by `time_ms`, if there are any.
     pub fn plan_expiry(&self, scope: &HistoryScope, time_ms: u64) -> Option<KeysOp> {
-        let moments = || self.replacements(&scope.prefix).map(|(moment, _)| moment);
+        let moments = || {
+            let lists = self.in_scope(&scope.prefix);
+            lists.flat_map(|(_, versions)| versions.iter().skip(1).map(|it| it.since))
+        };
         // One leader's slow clock must not expire the changes before its own.
         let first_kept = moments().filter(|it| it.time_ms > time_ms).min();
         let through = moments()
@@ -24,24 +31,6 @@ impl KeyHistory {
             prefix: scope.prefix.clone(),
             through,
         })
-    }
-
-    /// Plans to free `bytes`, or as many as it has, from the oldest versions of the largest scope.
-    pub fn plan_shrinking(&self, mut bytes: u64) -> Option<KeysOp> {
-        let size = |scope: &&HistoryScope| {
-            self.replacements(&scope.prefix)
-                .map(|(_, freed)| freed)
-                .sum::<u64>()
-        };
-        let prefix = self.scopes.iter().max_by_key(size)?.prefix.clone();
-        let mut replacements = Vec::from_iter(self.replacements(&prefix));
-        replacements.sort_unstable();
-        let enough = replacements.iter().find(|(_, freed)| {
-            bytes = bytes.saturating_sub(*freed);
-            bytes == 0
-        });
-        let (through, _) = *enough.or_else(|| replacements.last())?;
-        Some(KeysOp::Trim { prefix, through })
     }
 
     /// Plans to drop a retired scope, or to merge it into the outer one if that loses nothing.
@@ -65,11 +54,20 @@ impl KeyHistory {
         kept
     }
 
-    pub(crate) fn apply(&mut self, op: &KeysOp) {
+    pub(crate) fn apply(&mut self, op: &KeysOp, version: Version) {
+        let can_evict = version >= KeysOp::EVICT_SINCE;
         match op {
             KeysOp::Expect(_) => {}
             KeysOp::Erase { key, revisions } => self.erase(key, revisions),
-            KeysOp::Trim { prefix, through } => self.trim(prefix, *through),
+            KeysOp::Evict {
+                prefix,
+                through,
+                spared,
+            } if can_evict => self.evict(prefix, *through, spared),
+            KeysOp::Trim { prefix, through }
+            | KeysOp::Evict {
+                prefix, through, ..
+            } => self.trim(prefix, *through, can_evict),
             KeysOp::DropScope(prefix) => self.drop_scope(prefix),
         }
     }
@@ -79,16 +77,6 @@ impl KeyHistory {
         keys.filter(move |(key, _)| {
             self.scope_of(key)
                 .is_some_and(|scope| scope.prefix == prefix)
-        })
-    }
-
-    /// Each change in a scope, with the bytes that a trim through it frees.
-    fn replacements(&self, prefix: &Bytes) -> impl Iterator<Item = (Moment, u64)> {
-        self.in_scope(prefix).flat_map(|(key, versions)| {
-            let successors = versions.iter().skip(1).chain(versions.last());
-            successors
-                .zip(versions.iter())
-                .map(|(next, version)| (next.since, version.bytes(key)))
         })
     }
 
@@ -103,33 +91,78 @@ impl KeyHistory {
         }
     }
 
-    fn trim(&mut self, prefix: &Bytes, through: Moment) {
+    /// With `keeps_current`, a current value stays, for its author and time.
+    fn trim(&mut self, prefix: &Bytes, through: Moment, keeps_current: bool) {
         for (key, versions) in self.clone().in_scope(prefix) {
-            let begun = versions
-                .iter()
-                .take_while(|it| it.since.revision <= through.revision)
-                .count();
-            let dropped = if begun == versions.len() {
-                self.keys.remove(key);
-                begun
-            } else if begun > 1 {
-                self.keys
-                    .insert(key.clone(), Arc::new(versions[begun - 1..].to_vec()));
-                begun - 1
-            } else {
-                continue;
-            };
-            self.bytes -= versions[..dropped]
-                .iter()
-                .map(|it| it.bytes(key))
-                .sum::<u64>();
+            self.trim_key(key, versions, through, keeps_current);
         }
-        if let Some(scope) = Arc::make_mut(&mut self.scopes)
-            .iter_mut()
-            .find(|it| it.prefix == prefix)
-        {
-            scope.start = scope.start.max(through);
+        self.raise_start(prefix, through);
+    }
+
+    fn trim_key(&mut self, key: &Bytes, versions: &Versions, through: Moment, keeps_current: bool) {
+        let begun = versions.partition_point(|it| it.since.revision <= through.revision);
+        let is_kept = begun < versions.len()
+            || keeps_current && versions[begun - 1].content.value().is_some();
+        let (dropped, kept) = versions.split_at(begun.saturating_sub(usize::from(is_kept)));
+        self.bytes -= dropped.iter().map(|it| it.bytes(key)).sum::<u64>();
+        if kept.is_empty() {
+            self.keys.remove(key);
+        } else if !dropped.is_empty() {
+            self.keys.insert(key.clone(), Arc::new(kept.to_vec()));
         }
+    }
+
+    fn raise_start(&mut self, prefix: &Bytes, start: Moment) {
+        if let Ok(index) = self.scopes.binary_search_by_key(&prefix, |it| &it.prefix) {
+            let scope = &mut Arc::make_mut(&mut self.scopes)[index];
+            scope.start = scope.start.max(start);
+        }
+    }
+
+    /// `prefix` becomes a split, so that the rest of its policy keeps its start.
+    fn evict(&mut self, prefix: &Bytes, through: Moment, spared: &BTreeSet<Bytes>) {
+        let before = self.clone();
+        let (Some(owner), Some(scope)) = (before.owner_of(prefix), before.scope_of(prefix)) else {
+            return;
+        };
+        for (key, versions) in before.range(KeyRange::prefix(prefix.clone())) {
+            if before.owner_of(key) == Some(owner) && !spared.contains(key) {
+                self.trim_key(key, versions, through, false);
+            }
+        }
+        if let Err(index) = self.scopes.binary_search_by_key(&prefix, |it| &it.prefix) {
+            Arc::make_mut(&mut self.scopes).insert(index, scope.split(prefix.clone()));
+        }
+        self.raise_start(prefix, through);
+        for split in before.splits_of(&owner.prefix) {
+            if split.prefix.starts_with(prefix) {
+                self.raise_start(&split.prefix, through);
+            }
+        }
+        while let Some((split, outer)) = self.next_merge(&owner.prefix) {
+            self.raise_start(&outer, split.start);
+            Arc::make_mut(&mut self.scopes).retain(|it| it.prefix != split.prefix);
+        }
+    }
+
+    /// A split that is redundant or too many, and the prefix of the scope that takes its keys.
+    fn next_merge(&self, owner: &Bytes) -> Option<(HistoryScope, Bytes)> {
+        let is_full = self.splits_of(owner).count() > SPLITS_MAX;
+        let splits = self.splits_of(owner);
+        let pairs = splits.filter_map(|split| Some((split, self.outer(&split.prefix)?)));
+        let (split, outer) = pairs
+            .filter(|(split, outer)| is_full || split.start <= outer.start)
+            .min_by_key(|(split, outer)| (split.start > outer.start, split.start))?;
+        Some((split.clone(), outer.prefix.clone()))
+    }
+
+    pub(super) fn splits_of(&self, owner: &Bytes) -> impl Iterator<Item = &HistoryScope> {
+        self.scopes.iter().filter(move |scope| {
+            scope.prefix != owner
+                && self
+                    .owner_of(&scope.prefix)
+                    .is_some_and(|it| it.prefix == owner)
+        })
     }
 
     fn outer(&self, prefix: &[u8]) -> Option<&HistoryScope> {
@@ -149,17 +182,23 @@ impl KeyHistory {
     /// An outer scope takes over the versions.
     fn remove_scope(&mut self, prefix: &Bytes) {
         if self.outer(prefix).is_none() {
-            self.trim(
-                prefix,
-                Moment {
-                    revision: i64::MAX,
-                    time_ms: 0,
-                },
-            );
+            let end = Moment {
+                revision: i64::MAX,
+                time_ms: 0,
+            };
+            self.trim(prefix, end, false);
         }
         Arc::make_mut(&mut self.scopes).retain(|scope| scope.prefix != prefix);
         if self.scopes.is_empty() {
             *self = Self::default();
         }
     }
+}
+
+/// Each change of a key, with the bytes that an eviction through it frees.
+pub(super) fn replacements(key: &[u8], versions: &Versions) -> impl Iterator<Item = (Moment, u64)> {
+    let successors = versions.iter().skip(1).chain(versions.last());
+    successors
+        .zip(versions.iter())
+        .map(move |(next, version)| (next.since, version.bytes(key)))
 }

@@ -97,10 +97,11 @@ impl Image {
         if prev_kv {
             privileges.require_read(range)?;
         }
-        if self
-            .key_policies()
-            .iter()
-            .any(|policy| range.contains(policy.source.key()))
+        if range.intersects_prefix(KEY_POLICY_PREFIX.as_bytes())
+            && self
+                .key_policies()
+                .iter()
+                .any(|policy| range.contains(policy.source.key()))
             && self.cluster_version() >= KeysOp::SINCE
         {
             privileges.require_all()?;

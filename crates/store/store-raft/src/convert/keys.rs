@@ -194,6 +194,17 @@ pub(super) fn op_to_pb(op: &KeysOp) -> pb::KeysOp {
             time_ms: through.time_ms,
             ..encode(Kind::Trim, prefix, vec![through.revision])
         },
+        KeysOp::Evict {
+            prefix,
+            through,
+            spared,
+        } => pb::KeysOp {
+            time_ms: through.time_ms,
+            spared: Some(pb::SparedKeys {
+                keys: spared.iter().cloned().collect(),
+            }),
+            ..encode(Kind::Trim, prefix, vec![through.revision])
+        },
         KeysOp::DropScope(prefix) => encode(Kind::DropScope, prefix, Vec::new()),
     }
 }
@@ -209,13 +220,19 @@ pub(super) fn op_from_pb(op: pb::KeysOp) -> Result<KeysOp, ConvertError> {
             key: op.key,
             revisions: first..=last,
         },
-        (Ok(Kind::Trim), &[revision]) => KeysOp::Trim {
-            prefix: op.key,
-            through: Moment {
-                revision,
-                time_ms: op.time_ms,
-            },
-        },
+        (Ok(Kind::Trim), &[revision]) => {
+            // A scope keeps its prefix, which must not hold on to the log entry.
+            let (prefix, time_ms) = (Bytes::copy_from_slice(&op.key), op.time_ms);
+            let through = Moment { revision, time_ms };
+            match op.spared {
+                None => KeysOp::Trim { prefix, through },
+                Some(spared) => KeysOp::Evict {
+                    prefix,
+                    through,
+                    spared: spared.keys.into_iter().collect(),
+                },
+            }
+        }
         (Ok(Kind::DropScope), []) => KeysOp::DropScope(op.key),
         _ => return Err(ConvertError::Unknown("operation on keys")),
     })

@@ -142,8 +142,7 @@ impl KeyPolicies {
 /// Whether the key history would record a write without its author. Other writes carry none, so that
 /// keys without a policy cost nothing extra.
 pub(crate) fn lacks_author(image: &Image, proposal: &Proposal) -> bool {
-    let mut scopes = image.key_history().scopes().iter();
-    proposal.author.is_none() && scopes.any(|scope| proposal.command.writes_below(&scope.prefix))
+    proposal.author.is_none() && image.key_history().covers(&proposal.command)
 }
 
 /// On the leader, refuses a write from a node that has not applied its policy yet.
@@ -155,10 +154,7 @@ pub(crate) fn check_author(image: &Image, proposal: &Proposal) -> Result<(), Sta
 }
 
 fn affected<'a>(image: &'a Image, command: &Command) -> impl Iterator<Item = &'a KeyPolicy> {
-    image
-        .key_policies()
-        .iter()
-        .filter(|policy| command.any_put(|put| policy.covers(&put.key)))
+    image.key_policies_for(command).into_iter()
 }
 
 fn check_values(

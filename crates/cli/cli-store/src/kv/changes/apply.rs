@@ -38,7 +38,7 @@ pub struct Apply {
     /// Show and check the changes without writing them
     #[arg(long)]
     dry_run: bool,
-    /// Fail if a key below the prefix was written or deleted after this revision (see `kv diff`)
+    /// Fail if a key below the prefix has changed after this revision (see `kv diff`)
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     if_revision: Option<i64>,
     #[command(flatten)]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use model::KEY_POLICY_PREFIX;
 use serde_json::json;
 use store_api::errors;
 use store_api::etcdserverpb::request_op::Request as Op;
@@ -164,6 +165,55 @@ fn history_gives_way_before_a_write_is_refused() {
             "the newest are kept"
         );
     });
+}
+
+#[test]
+fn a_flood_loses_its_own_history_and_is_reported_once() {
+    // Under another policy or the same one; a few large values or many small keys.
+    for (flooded, keys, bytes) in [
+        ("logs/", 1, 40_000),
+        ("shop/tmp/", 1, 40_000),
+        ("shop/tmp/", 100, 1),
+    ] {
+        store_sim::run(1, async move {
+            let mesh = small_mesh().await;
+            let leader = mesh.node(mesh.leader().await);
+            let mut losses = leader.server.history_losses();
+            let session = Session::anonymous(leader);
+            let logs = json!({ "prefix": "logs/", "history": {} }).to_string();
+            session
+                .put(&format!("{KEY_POLICY_PREFIX}logs"), &logs)
+                .await;
+            session.keep("shop/", 20).await;
+            let good = Target::Revision(session.put("shop/db/host", "good").await);
+            session.put("shop/db/host", "bad").await;
+
+            for batch in 0.. {
+                let write = |key| put(&format!("{flooded}{batch}.{key}"), &"v".repeat(bytes));
+                let request = txn((0..keys).map(write).map(Op::RequestPut));
+                if let Err(status) = leader.kv().txn(request).await {
+                    assert_same(&status, &errors::no_space());
+                    break;
+                }
+            }
+            until("the history to shrink to its floor", async || {
+                (session.usage().await.key_history_bytes <= QUOTA / 30).then_some(())
+            })
+            .await;
+            session.delete_prefix(flooded).await;
+            // The tombstones of that delete can be compacted only after another write.
+            for key in ["a", "b"] {
+                until("space", async || leader.kv().put(put(key, "")).await.ok()).await;
+            }
+            session.compact().await;
+
+            assert_eq!(session.values("shop/db/host").await, ["bad", "good"]);
+            session.restore("shop/db/", good).await.unwrap();
+            assert_eq!(session.values("shop/db/host").await[0], "good");
+            assert_eq!(losses.try_recv().unwrap(), flooded);
+            assert!(losses.is_empty());
+        });
+    }
 }
 
 #[test]

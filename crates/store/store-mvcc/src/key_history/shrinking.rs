@@ -1,0 +1,146 @@
+//! Plans which versions to drop when the key history exceeds its space.
+//!
+//! Each step takes the largest policy, finds the part of its prefix that uses most of that, and drops
+//! at most the older half of this part. So a flood loses its history before its neighbours do.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use model::Version;
+
+use super::retention::{SPLITS_MAX, replacements};
+use super::{KeyHistory, Versions};
+use crate::command::keys::KeysOp;
+use crate::key_range::KeyRange;
+use crate::prefixes::common_prefix;
+
+/// A part's prefix is at most this much longer than its policy's.
+const PART_BYTES_MAX: usize = 256;
+/// The total length of the keys that one operation spares.
+const SPARED_BYTES_MAX: usize = 512 << 10;
+
+/// One step towards a smaller history.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Shrinking {
+    /// What to propose.
+    pub op: KeysOp,
+    /// The prefix of the policy that loses versions.
+    pub policy_prefix: Bytes,
+    /// That, or a longer prefix that ends in a slash. No key outside it loses versions.
+    pub prefix: Bytes,
+}
+
+struct Entry<'a> {
+    key: &'a Bytes,
+    versions: &'a Versions,
+    bytes: u64,
+}
+
+impl KeyHistory {
+    /// Plans the next step, if the history is larger than `target` bytes. A policy that has no more
+    /// than an equal share of those loses nothing. `version` is the cluster version.
+    pub fn plan_shrinking(&self, target: u64, version: Version) -> Option<Shrinking> {
+        let excess = self.bytes.checked_sub(target).filter(|it| *it > 0)?;
+        let can_evict = version >= KeysOp::EVICT_SINCE;
+        let owner_of = |key: &[u8]| match can_evict {
+            true => Some(&self.owner_of(key)?.prefix),
+            false => Some(&self.scope_of(key)?.prefix),
+        };
+        let mut sizes = BTreeMap::new();
+        for entry in self.keys.iter().map(Entry::new) {
+            *sizes.entry(owner_of(entry.key)?).or_insert(0) += entry.bytes;
+        }
+        let (&owner, size) = sizes.iter().max_by_key(|(_, size)| **size)?;
+        let excess = excess.min(size - target / sizes.len() as u64);
+
+        let keys = self.range(KeyRange::prefix(owner.clone()));
+        let owned = keys.filter(|(key, _)| owner_of(key) == Some(owner));
+        let mut entries = Vec::from_iter(owned.map(Entry::new));
+        let prefix = match can_evict {
+            true => self.part_to_shrink(owner, &entries),
+            false => owner.clone(),
+        };
+        entries.retain(|it| it.key.starts_with(&prefix));
+        let mut bytes = excess.min(total(&entries).div_ceil(2));
+        let spared = match can_evict {
+            true => established_keys(&mut entries, bytes),
+            false => BTreeSet::new(),
+        };
+        entries.retain(|it| !spared.contains(it.key));
+        let changes = entries.iter().map(|it| replacements(it.key, it.versions));
+        let mut changes = Vec::from_iter(changes.flatten());
+        changes.sort_unstable();
+        let (through, _) = changes.into_iter().find(|(_, freed)| {
+            bytes = bytes.saturating_sub(*freed);
+            bytes == 0
+        })?;
+        Some(Shrinking {
+            policy_prefix: owner.clone(),
+            prefix: prefix.slice(..directory_end(&prefix).max(owner.len())),
+            op: match can_evict {
+                true => KeysOp::Evict {
+                    prefix,
+                    through,
+                    spared,
+                },
+                false => KeysOp::Trim { prefix, through },
+            },
+        })
+    }
+
+    /// Follows the largest branch of the keys' names for as long as it has a third of the bytes.
+    fn part_to_shrink(&self, owner: &Bytes, mut entries: &[Entry<'_>]) -> Bytes {
+        let mut part: &[u8] = owner;
+        while let (Some(first), Some(last)) = (entries.first(), entries.last()) {
+            part = common_prefix(first.key, last.key);
+            let branches = entries.chunk_by(|a, b| a.key.get(part.len()) == b.key.get(part.len()));
+            entries = branches
+                .max_by_key(|it| total(it))
+                .filter(|it| it.len() < entries.len() && 3 * total(it) >= total(entries))
+                .unwrap_or_default();
+        }
+        part = &part[..part.len().min(owner.len() + PART_BYTES_MAX)];
+        // Names that differ from one step to the next must not use up the splits.
+        let start = directory_end(part).max(owner.len());
+        let name = part[start..].iter().take_while(|it| !it.is_ascii_digit());
+        let has_splits_left = self.splits_of(owner).count() < SPLITS_MAX / 2;
+        Bytes::copy_from_slice(&part[..start + if has_splits_left { name.count() } else { 0 }])
+    }
+}
+
+impl<'a> Entry<'a> {
+    fn new((key, versions): (&'a Bytes, &'a Versions)) -> Self {
+        Self {
+            key,
+            versions,
+            bytes: versions.iter().map(|it| it.bytes(key)).sum(),
+        }
+    }
+}
+
+fn total(entries: &[Entry<'_>]) -> u64 {
+    entries.iter().map(|it| it.bytes).sum()
+}
+
+fn directory_end(prefix: &[u8]) -> usize {
+    let slash = prefix.iter().rposition(|byte| *byte == b'/');
+    slash.map_or(0, |index| index + 1)
+}
+
+/// The oldest keys with a small history, up to half of what remains after `dropped` bytes. A flood
+/// may share its prefix with other keys, but they were there first.
+fn established_keys(entries: &mut [Entry<'_>], dropped: u64) -> BTreeSet<Bytes> {
+    let (mut space, mut key_space) = ((total(entries) - dropped) / 2, SPARED_BYTES_MAX);
+    let largest = space / 2;
+    entries.sort_by_cached_key(|entry| {
+        let mut revisions = entry.versions.iter().map(|it| it.since.revision);
+        revisions.find(|it| *it > 0)
+    });
+    let small = entries.iter().filter(|it| it.bytes <= largest);
+    let fitting = small.map_while(|entry| {
+        space = space.checked_sub(entry.bytes)?;
+        key_space = key_space.checked_sub(entry.key.len())?;
+        Some(entry.key.clone())
+    });
+    fitting.collect()
+}
