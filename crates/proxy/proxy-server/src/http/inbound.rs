@@ -31,7 +31,7 @@ use super::forward::outcome::Outcome;
 use super::forward::request::{InstanceTarget, UpstreamRequest};
 use super::forward::upload::Upload;
 use super::forward::{forward, has_credentials};
-use super::reply::{LocalReply, ReplyReason};
+use super::reply::{LocalReply, OutboundError, ReplyReason};
 use super::request::client::Client;
 use super::request::context::{IncomingRequest, RequestContext};
 use super::request::forwarded::{incoming_request_id, new_request_id};
@@ -47,6 +47,7 @@ use crate::stats::flags::ResponseFlag;
 
 /// An upgrade to one of these would carry requests that no rule has judged, with any headers.
 const FORBIDDEN_UPGRADES: [&str; 4] = ["h2", "h2c", "http", "tls"];
+const STOPPING: ReplyReason = ReplyReason::Outbound(OutboundError::InstanceStopping);
 
 /// Serves a call. An instance's response is relayed here; a local reply is returned.
 pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
@@ -155,7 +156,7 @@ async fn deliver<'l, W: ResponseWriter, B: RequestBody>(
     match ended {
         Some(Ok(outcome)) => outcome,
         Some(Err(denial)) => interrupt(call.reject(&denial, record), record),
-        None => interrupt(LocalReply::error(ReplyReason::InstanceStopping), record),
+        None => interrupt(LocalReply::error(STOPPING), record),
     }
 }
 

@@ -17,7 +17,7 @@ use super::headers::OutgoingHead;
 use super::upgrade::UpgradeHandshake;
 use crate::cluster::{Endpoint, Upstream};
 use crate::http::filter::chain::FilterChain;
-use crate::http::reply::ReplyReason;
+use crate::http::reply::{OutboundError, ReplyReason};
 use crate::http::request::context::RequestContext;
 use crate::http::request::head::CowHead;
 use crate::http::request::hops;
@@ -130,8 +130,10 @@ impl<'a> UpstreamRequest<'a> {
         };
         match reason {
             _ if !self.is_grpc || !is_http1_instance => reason,
-            ReplyReason::UpstreamReset => ReplyReason::GrpcOverHttp1Reset,
-            ReplyReason::InvalidResponse => ReplyReason::GrpcOverHttp1Invalid,
+            ReplyReason::UpstreamReset => ReplyReason::Outbound(OutboundError::GrpcOverHttp1Reset),
+            ReplyReason::InvalidResponse => {
+                ReplyReason::Outbound(OutboundError::GrpcOverHttp1Invalid)
+            }
             _ => reason,
         }
     }

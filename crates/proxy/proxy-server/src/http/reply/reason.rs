@@ -36,8 +36,6 @@ pub(crate) enum ReplyReason {
     BufferOverflow,
     /// The request's listener, route or cluster was removed, and the drain timeout expired.
     Drained,
-    /// The call is a stream to the only instance of a Service, which is stopping.
-    InstanceStopping,
     /// No virtual host or route matches.
     NoRoute,
     /// The host does not belong to the server name of the TLS connection.
@@ -90,15 +88,11 @@ pub(crate) enum ReplyReason {
     ResponseHeadTooLarge,
     /// The upstream did not accept the upgrade.
     UpgradeDeclined,
-    /// [`Self::UpstreamReset`], for a gRPC call that an instance got over HTTP/1.1.
-    GrpcOverHttp1Reset,
-    /// [`Self::InvalidResponse`], for such a call.
-    GrpcOverHttp1Invalid,
     /// The upstream did not respond in time.
     ResponseTimeout,
 }
 
-/// Why a request on the proxy port or a service's address goes nowhere.
+/// Why a request on the proxy port or a service's address is not served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OutboundError {
     /// A local client is not a service.
@@ -115,6 +109,12 @@ pub(crate) enum OutboundError {
     UnresolvedHost,
     /// A host outside the mesh is this machine, or link-local.
     ProhibitedHost,
+    /// The call is a stream to the only instance of a Service, which is stopping.
+    InstanceStopping,
+    /// [`ReplyReason::UpstreamReset`], for a gRPC call that an instance got over HTTP/1.1.
+    GrpcOverHttp1Reset,
+    /// [`ReplyReason::InvalidResponse`], for such a call.
+    GrpcOverHttp1Invalid,
 }
 
 /// How a [`ReplyReason`] is reported.
@@ -178,7 +178,6 @@ impl ReplyReason {
                 "too many request bodies are being buffered (see max_buffer_memory)"),
             Self::Drained => (503, DrainTimeout, "proxy_internal_response",
                 "the listener, route or cluster was removed, and the drain timeout expired"),
-            Self::InstanceStopping => (503, DrainTimeout, "proxy_internal_response", "the instance is stopping"),
             Self::NoRoute => (404, NoRoute, "destination_not_found", "no route matches"),
             Self::Misdirected => (421, NoRoute, "http_request_error",
                 "this host needs a connection with its own server name (see sni_domains)"),
@@ -217,10 +216,6 @@ impl ReplyReason {
                 "the upstream reset the stream before it responded"),
             Self::InvalidResponse => (502, UpstreamProtocolError, "http_protocol_error",
                 "the upstream's response is malformed"),
-            Self::GrpcOverHttp1Reset => (502, UpstreamReset, "connection_terminated",
-                "the instance did not respond to a gRPC call over HTTP/1.1 (set protocol: grpc in its Service)"),
-            Self::GrpcOverHttp1Invalid => (502, UpstreamProtocolError, "http_protocol_error",
-                "the instance's response to a gRPC call is not HTTP/1.1 (set protocol: grpc in its Service)"),
             Self::ResponseHeadTooLarge => (502, UpstreamProtocolError, "http_response_header_section_size",
                 "the upstream's response head is too large (see max_response_head_size and max_response_headers)"),
             Self::UpgradeDeclined => (502, UpstreamProtocolError, "http_upgrade_failed",
@@ -254,6 +249,11 @@ impl OutboundError {
             Self::ProhibitedHost => (403, FilterDenied, "destination_ip_prohibited",
                 "the proxy does not connect to local or link-local addresses; \
                  add the host to no_proxy"),
+            Self::InstanceStopping => (503, DrainTimeout, "proxy_internal_response", "the instance is stopping"),
+            Self::GrpcOverHttp1Reset => (502, UpstreamReset, "connection_terminated",
+                "the instance did not respond to a gRPC call over HTTP/1.1 (set protocol: grpc in its Service)"),
+            Self::GrpcOverHttp1Invalid => (502, UpstreamProtocolError, "http_protocol_error",
+                "the instance's response to a gRPC call is not HTTP/1.1 (set protocol: grpc in its Service)"),
         }
     }
 }
