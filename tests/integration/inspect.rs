@@ -3,4 +3,5 @@
 mod events;
 mod keys;
 mod reports;
+mod teams;
 mod views;

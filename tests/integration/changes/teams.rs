@@ -77,7 +77,7 @@ fn only_its_team_sees_a_service(shop: &Team<'_>, bank: &Team<'_>) {
     shop.run("services shop/api").ok();
     assert!(shop.run("services").ok().stdout.contains("shop/api"));
     assert!(!bank.run("services -o json").ok().stdout.contains("shop"));
-    for line in ["services shop/api", "services shop/absent", "endpoints"] {
+    for line in ["services shop/api", "services shop/absent", "graph"] {
         assert_reports(bank.run(line), 1, "permission denied");
     }
 }

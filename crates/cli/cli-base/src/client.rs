@@ -2,6 +2,7 @@
 
 pub mod changes;
 pub mod enrollment;
+mod explain;
 pub mod history;
 pub mod identity;
 pub mod keys;

@@ -16,6 +16,7 @@ mod settings;
 mod sites;
 mod storage;
 mod store;
+mod team;
 mod traffic;
 mod xds;
 
@@ -24,6 +25,7 @@ use self::check::Check;
 pub use self::facts::{Facts, NodeFacts, NodeRole, Probe, Refusal, SettingsFacts};
 pub use self::ports::{blocked_servers, mark_refusing_nodes_down, plan_dials};
 use crate::problem::Problem;
+use crate::scope::Scope;
 use crate::view::Finding;
 
 /// The nodes that can run a check. An agent knows only itself.
@@ -81,6 +83,12 @@ pub fn examine(facts: &Facts) -> Examination {
         problems: check::problems(&checks, facts),
         findings: checks.into_iter().flat_map(Check::into_findings).collect(),
     }
+}
+
+/// Runs the checks that judge resources, on facts that are limited to `scope`.
+pub fn examine_team(facts: &Facts, scope: &Scope) -> Examination {
+    let (findings, problems) = team::examine(facts, scope);
+    Examination { findings, problems }
 }
 
 #[cfg(test)]

@@ -81,6 +81,9 @@ pub struct Event {
     /// The code of its problem. Servers word a problem differently, so this identifies it instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
+    /// The namespace of its endpoint or certificate, which 0.5 does not report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
 }
 
 impl Event {
@@ -105,6 +108,13 @@ impl Event {
     pub fn with_version(self, version: u64) -> Self {
         let version = Some(version);
         Self { version, ..self }
+    }
+
+    /// Sets the namespace.
+    #[must_use]
+    pub fn in_namespace(self, namespace: Option<&str>) -> Self {
+        let namespace = namespace.map(str::to_owned);
+        Self { namespace, ..self }
     }
 
     /// Sets [`Event::is_unique`].

@@ -17,6 +17,7 @@ pub mod key_policy;
 pub mod persist;
 pub mod plugins;
 pub mod safety;
+pub mod scope;
 pub mod serve;
 pub mod source;
 pub mod staging;

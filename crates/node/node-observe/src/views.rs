@@ -12,6 +12,7 @@
 //! | `settings` | The Settings, holders and probes of services, for several views |
 //! | `survey`, `monitor` | The facts from which problems are found, and the task that gathers them regularly |
 //! | `confirmation`, `crashes` | What keeps restarts from beginning and ending problems |
+//! | `team` | The views of a user who may read only some namespaces |
 //! | the others | The views |
 
 mod cache;
@@ -38,6 +39,7 @@ mod services;
 mod settings;
 mod snapshot;
 mod survey;
+mod team;
 mod topology;
 mod traffic;
 

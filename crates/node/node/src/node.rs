@@ -350,7 +350,10 @@ impl Node {
             symptoms,
             crashes: ReportedCrashes::default(),
         };
-        Views::new(sources, Box::new(move |request| mesh.explanation(request)))
+        Views::new(
+            sources,
+            Box::new(move |request, scope| mesh.explanation(request, scope)),
+        )
     }
 }
 

@@ -15,6 +15,7 @@ mod retry;
 mod route;
 mod service;
 mod target;
+mod team;
 mod text;
 mod tls;
 
@@ -46,7 +47,7 @@ pub use tls::ExplainedTls;
 const ROUTES_LISTED_MAX: usize = 200;
 
 /// How a node would handle a request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
     /// The config revision that was used.
     pub config_revision: u64,
@@ -78,6 +79,16 @@ pub struct Explanation {
 }
 
 impl Explanation {
+    fn unrouted(config: &CompiledConfig, request: &ExplainRequest) -> Self {
+        Self {
+            config_revision: config.config_revision.0,
+            method: request.method.clone(),
+            host: request.host.clone(),
+            path: request.path.clone(),
+            ..Self::default()
+        }
+    }
+
     /// Routes the request. Both `Ok` and `Err` hold the outcome.
     fn walk(
         &mut self,
@@ -293,20 +304,7 @@ pub fn explain_live(
     request: &ExplainRequest,
     live: &dyn LiveState,
 ) -> Explanation {
-    let mut explanation = Explanation {
-        config_revision: config.config_revision.0,
-        method: request.method.clone(),
-        host: request.host.clone(),
-        path: request.path.clone(),
-        listener: None,
-        service: None,
-        virtual_host: None,
-        tried: Vec::new(),
-        omitted_routes: 0,
-        filters: Vec::new(),
-        chosen: None,
-        outcome: String::new(),
-    };
+    let mut explanation = Explanation::unrouted(config, request);
     explanation.outcome = match find_listener(config, request) {
         _ if is_service_call(config, request) => explanation.call_service(config, request, live),
         Err(outcome) => outcome,
@@ -337,6 +335,17 @@ pub fn explain_live(
     };
     explanation.report_unavailable_clusters();
     explanation
+}
+
+/// Like [`explain_live`], without anything from a namespace that `may_read` refuses.
+pub fn explain_for_team(
+    config: &CompiledConfig,
+    request: &ExplainRequest,
+    live: &dyn LiveState,
+    may_read: &dyn Fn(&str) -> bool,
+) -> Explanation {
+    let listener = find_listener(config, request).ok();
+    explain_live(config, request, live).for_team(config, request, listener, may_read)
 }
 
 /// The listener with the requested name or port, or else the first HTTP listener.

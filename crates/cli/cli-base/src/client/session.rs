@@ -13,6 +13,7 @@ use control_api::v1::mesh_client::MeshClient;
 use store_client::{CallChannel, Client, ClientOptions, Credentials};
 use tls::Dialer;
 
+use crate::client::explain;
 use crate::client::identity::{Identity, service_endpoint, skipped_directory};
 use crate::client::keys::explain_full_store;
 use crate::client::mesh::SelectedMesh;
@@ -355,7 +356,7 @@ impl Session {
     ) -> Result<v1::ExplainResponse, CommandError> {
         let call = |channel| {
             let request = request.clone();
-            async move { Ok(mesh(channel).explain(request).await?.into_inner()) }
+            Box::pin(explain::call(channel, request))
         };
         let response = match node {
             None => self.client.read(call).await,

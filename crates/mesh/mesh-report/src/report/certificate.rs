@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::namespace::namespace_of;
+
 /// One use of a certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -20,4 +22,21 @@ pub struct CertificateUse {
     pub not_after: u64,
     /// Why the last attempt to obtain it failed.
     pub last_error: Option<String>,
+}
+
+impl CertificateUse {
+    /// The namespace of its Secret or Service, or of the resource that names its file.
+    pub fn namespace(&self) -> Option<&str> {
+        match (self.kind.as_str(), self.name.as_str()) {
+            ("service", "edge" | "skein:forward") => None,
+            ("secret" | "service", name) => namespace_of(name),
+            ("file", _) => self.user_namespace(),
+            _ => None,
+        }
+    }
+
+    /// The namespace of [`Self::resource`], which is `listener NAME` or `cluster NAME`.
+    pub(crate) fn user_namespace(&self) -> Option<&str> {
+        namespace_of(self.resource.as_ref()?.split_once(' ')?.1)
+    }
 }

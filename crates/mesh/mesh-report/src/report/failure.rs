@@ -42,6 +42,10 @@ pub struct Failure {
     pub flags: Vec<String>,
     /// What went wrong, in words. Empty if the upstream itself sent the error.
     pub details: String,
+    /// The resource whose filter sent the response, or empty if none did. Only a 0.6 node reports
+    /// it, and only for a request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub filter_resource: Option<String>,
     /// The number of attempts at an upstream.
     pub attempts: u32,
     /// The trace's id in hexadecimal, if tracing is enabled.
@@ -101,6 +105,12 @@ impl FailureQuery {
 }
 
 impl Failure {
+    /// [`Self::filter_resource`], which is also empty without a virtual host: only the filters of
+    /// the listener, to which such a failure belongs, can have run.
+    pub(crate) fn known_filter_resource(&self) -> Option<&str> {
+        (self.filter_resource.as_deref()).or(self.flow.host.is_none().then_some(""))
+    }
+
     fn contains(&self, search: &Search) -> bool {
         let (flow, status) = (&self.flow, self.status.to_string());
         let own = [

@@ -97,6 +97,9 @@ pub struct FlowErrors {
     pub last_error: Option<String>,
     /// Its response flags.
     pub flags: Vec<String>,
+    /// Its [`Failure::filter_resource`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub filter_resource: Option<String>,
 }
 
 type Group<'a> = ((&'static str, &'a str), &'a Option<Arc<str>>);
@@ -183,6 +186,7 @@ impl Symptoms {
             };
             text.extend(failure.endpoint.iter().map(|it| format!(" ({it})")));
             (flow.last_error, flow.flags) = (Some(text), failure.flags.clone());
+            flow.filter_resource = failure.known_filter_resource().map(str::to_owned);
         }
     }
 }

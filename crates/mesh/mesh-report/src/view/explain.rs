@@ -1,6 +1,6 @@
 //! The `explain` view: how the responding node would route a request.
 //!
-//! Parameters: `url`, `method`, `host` and any number of `header` (`name: value`).
+//! Parameters: `url`, `method`, `host`, `client_ip` and any number of `header` (`name: value`).
 
 use serde::{Deserialize, Serialize};
 

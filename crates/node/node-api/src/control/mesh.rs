@@ -8,6 +8,7 @@ use control_api::v1;
 use control_api::v1::mesh_server::Mesh;
 use mesh_gossip::{Liveness, Peer, Peers, Via};
 use mesh_health::{HealthView, PeerReports, Report, Reports, Verdict};
+use mesh_report::scope::Scope;
 use node_base::state::active_config::ActiveConfig;
 use node_base::state::info::NodeInfo;
 use node_observe::status::board::{addresses, unix_seconds};
@@ -19,7 +20,7 @@ use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, Labels, Route};
 use proxy_dns::DnsDiscovery;
 use proxy_inspect::explain::{
     EndpointHealth, ExplainRequest, ExplainedEjection, Explanation, HashInput, HashedEndpoint,
-    LiveState, explain_live,
+    LiveState, explain_for_team, explain_live,
 };
 use proxy_server::ProxyServer;
 use tokio::sync::watch;
@@ -78,7 +79,7 @@ impl Mesh for MeshService {
         &self,
         request: Request<v1::ExplainRequest>,
     ) -> Result<Response<v1::ExplainResponse>, Status> {
-        let explanation = self.explanation(request.into_inner())?;
+        let explanation = self.explanation(request.into_inner(), None)?;
         let json = serde_json::to_vec(&explanation)
             .map_err(|error| Status::internal(format!("skein: {error}")))?;
         let answered_by = self.info.options.name.to_string();
@@ -179,8 +180,12 @@ impl LiveState for NodeLiveState<'_> {
 }
 
 impl MeshService {
-    /// How this node would route the request.
-    pub fn explanation(&self, request: v1::ExplainRequest) -> Result<Explanation, Status> {
+    /// How this node would route the request, as far as it concerns `scope`.
+    pub fn explanation(
+        &self,
+        request: v1::ExplainRequest,
+        scope: Option<&Scope>,
+    ) -> Result<Explanation, Status> {
         let query = explain_query(request)?;
         let health = self.health.borrow().clone();
         let active = self.active.borrow().clone();
@@ -190,7 +195,11 @@ impl MeshService {
             health: &health,
             peers: &peers,
         };
-        Ok(explain_live(&active.compiled.config, &query, &live))
+        let config = &active.compiled.config;
+        Ok(match scope {
+            Some(it) => explain_for_team(config, &query, &live, &|own| it.namespaces.contains(own)),
+            None => explain_live(config, &query, &live),
+        })
     }
 
     /// The cluster with its discovered endpoints.

@@ -56,6 +56,8 @@ pub async fn record(loaded: Arc<dyn ReportPart>, managed: LocalCertificates, eve
 
 /// Updates `known`, and returns the events that led there.
 fn changes(known: &mut Known, certificates: &[CertificateUse], now: u64) -> Vec<Event> {
+    let subject = |it: &CertificateUse| format!("{} {}", it.kind, it.name);
+    let owners = BTreeMap::from_iter(certificates.iter().map(|it| (subject(it), it.namespace())));
     let current = certificates.iter().map(|it| {
         let severity = match now {
             now if now > it.not_after => Severity::Error,
@@ -67,7 +69,7 @@ fn changes(known: &mut Known, certificates: &[CertificateUse], now: u64) -> Vec<
             not_after,
             severity,
         };
-        (format!("{} {}", it.kind, it.name), state)
+        (subject(it), state)
     });
     let before = std::mem::replace(known, current.collect());
     let event = |(subject, state): (&String, &State)| {
@@ -82,6 +84,7 @@ fn changes(known: &mut Known, certificates: &[CertificateUse], now: u64) -> Vec<
             Severity::Error => format!("certificate expired on {expiry}"),
         };
         let event = Event::new(EventKind::Certificate, subject, message);
+        let event = event.in_namespace(*owners.get(subject)?);
         Some(event.with_severity(state.severity).unique())
     };
     known.iter().filter_map(event).collect()

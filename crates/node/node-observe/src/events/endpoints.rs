@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mesh_health::{Health, HealthView};
 use mesh_report::event::{Event, EventKind};
+use mesh_report::scope::namespace_of;
 use mesh_report::view::Severity;
 use node_base::state::event_log::EventLog;
 use proxy_server::ProxyServer;
@@ -98,8 +99,9 @@ fn label(proxy: &ProxyServer, cluster: &str, address: SocketAddr) -> String {
 }
 
 fn event(cluster: &str, address: &str, message: &str) -> Event {
-    let cluster = cluster.strip_prefix("default/").unwrap_or(cluster);
-    Event::new(EventKind::Endpoint, format!("{cluster} {address}"), message)
+    let name = cluster.strip_prefix("default/").unwrap_or(cluster);
+    Event::new(EventKind::Endpoint, format!("{name} {address}"), message)
+        .in_namespace(namespace_of(cluster))
 }
 
 #[cfg(test)]

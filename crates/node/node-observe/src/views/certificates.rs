@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use control_api::certificate::{Certificate, State};
 use mesh_report::merge;
 use mesh_report::report::ReportRequest;
+use mesh_report::scope::Scope;
 use mesh_report::view::{CertificateRow, Certificates, Health, Origin};
 use node_mesh::reports::Fetched;
 use node_proxy::acme::service;
@@ -18,19 +19,28 @@ pub(super) fn request() -> ReportRequest {
     }
 }
 
-pub(super) fn build(context: &Context, origin: Origin, fetched: &Fetched) -> Certificates {
+pub(super) fn build(
+    context: &Context,
+    origin: Origin,
+    fetched: &Fetched,
+    scope: Option<&Scope>,
+) -> Certificates {
     Certificates {
         origin,
-        certificates: rows(context, fetched),
+        certificates: rows(context, fetched, scope),
     }
 }
 
-/// Every certificate, the worst first and then by expiry.
-pub(super) fn rows(context: &Context, fetched: &Fetched) -> Vec<CertificateRow> {
+/// Every certificate, the worst first and then by expiry. `scope` limits the managed ones.
+pub(super) fn rows(
+    context: &Context,
+    fetched: &Fetched,
+    scope: Option<&Scope>,
+) -> Vec<CertificateRow> {
     let mut rows = merge::certificates(&fetched.reports, context.origin.time_ms);
     if let Some(image) = &context.image {
         rows.extend(
-            service::list(image, &context.config)
+            service::list(image, &context.config, scope)
                 .into_iter()
                 .map(managed),
         );

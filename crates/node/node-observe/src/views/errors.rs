@@ -12,14 +12,21 @@ use crate::views::parameters::{Parameters, ROWS_MAX, truncate};
 
 const ROWS: usize = 100;
 
-/// What to ask the nodes for. In a large mesh each sends fewer rows, so that their sum is bounded.
 pub(super) fn request(
     context: &Context,
     parameters: &Parameters,
 ) -> Result<ReportRequest, ViewError> {
+    Ok(ReportRequest {
+        failures: Some(query(context, parameters)?),
+        ..ReportRequest::default()
+    })
+}
+
+/// What to ask the nodes for. In a large mesh each sends fewer rows, so that their sum is bounded.
+pub(super) fn query(context: &Context, parameters: &Parameters) -> Result<FailureQuery, ViewError> {
     let share = ROWS_MAX.div_ceil(context.status.nodes.len().max(1));
     let host = parameters.text("host");
-    let query = FailureQuery {
+    Ok(FailureQuery {
         request_id: parameters.text("request_id").map(str::to_owned),
         cluster: parameters.cluster(),
         host: host.map(|host| host.strip_prefix("default/").unwrap_or(host).to_owned()),
@@ -28,10 +35,6 @@ pub(super) fn request(
         search: parameters.search(),
         // One more shows whether any are omitted.
         limit: parameters.limit(ROWS)?.min(share) + 1,
-    };
-    Ok(ReportRequest {
-        failures: Some(query),
-        ..ReportRequest::default()
     })
 }
 

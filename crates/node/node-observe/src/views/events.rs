@@ -13,7 +13,7 @@ use crate::views::{history, rollouts, snapshot};
 
 const DEFAULT_LIMIT: usize = 200;
 /// The most versions on the timeline. The history has the older ones.
-const VERSIONS_MAX: usize = 100;
+pub(super) const VERSIONS_MAX: usize = 100;
 /// The most resources that the event of a version names.
 const RESOURCES_MAX: usize = 3;
 
@@ -29,11 +29,19 @@ pub(super) fn build(
     fetched: &Fetched,
     parameters: &Parameters,
 ) -> Result<Events, ViewError> {
+    merge(context, &stored_events(context), fetched, parameters)
+}
+
+pub(super) fn merge(
+    context: &Context,
+    stored: &[Event],
+    fetched: &Fetched,
+    parameters: &Parameters,
+) -> Result<Events, ViewError> {
     let kind = parameters.choice("kind", &EventKind::ALL.map(|kind| (kind.as_str(), kind)))?;
     let since_ms = parameters.number("since_ms")?.unwrap_or(0);
     let (node, search) = (parameters.text("node"), parameters.search());
 
-    let stored = stored_events(context);
     let stored = stored.iter().map(|event| Observation { node: None, event });
     let reported = fetched.reports.iter().flat_map(|(name, report)| {
         let node = Some(name.as_str());
@@ -79,7 +87,7 @@ fn stored_events(context: &Context) -> Vec<Event> {
     events
 }
 
-fn version_event(version: &VersionSummary) -> Event {
+pub(super) fn version_event(version: &VersionSummary) -> Event {
     let changes = version.changes.iter().take(RESOURCES_MAX);
     let changes = changes.map(|it| format!("{} {}", it.action, it.resource));
     let mut parts: Vec<String> = changes.collect();
@@ -104,7 +112,7 @@ fn version_event(version: &VersionSummary) -> Event {
 }
 
 /// What operators did to a roll-out, and how it ended.
-fn decisions(rollout: &RolloutView) -> impl Iterator<Item = Event> + '_ {
+pub(super) fn decisions(rollout: &RolloutView) -> impl Iterator<Item = Event> + '_ {
     let actions = rollout.actions.iter().map(|action| {
         let message = format!("{} ran `{}`", action.author, action.command);
         rollout_event(rollout.version, message).at(action.time_ms)

@@ -1,8 +1,9 @@
 //! The `explain` view.
 
 use control_api::v1;
+use mesh_report::scope::Scope;
 use mesh_report::view::{Explain, ViewError};
-use proxy_inspect::explain::Explanation;
+use proxy_inspect::explain::{ExplainRequest, Explanation};
 use tonic::Status;
 
 use crate::views::context::Context;
@@ -10,12 +11,13 @@ use crate::views::parameters::Parameters;
 
 /// Explains a request with this node's config and live state, as `Mesh.Explain` does.
 pub(super) type Explainer =
-    Box<dyn Fn(v1::ExplainRequest) -> Result<Explanation, Status> + Send + Sync>;
+    Box<dyn Fn(v1::ExplainRequest, Option<&Scope>) -> Result<Explanation, Status> + Send + Sync>;
 
 pub(super) fn build(
     context: &Context,
     explainer: &Explainer,
     parameters: &Parameters,
+    scope: Option<&Scope>,
 ) -> Result<Explain, ViewError> {
     let text = |name| parameters.text(name).unwrap_or_default().trim().to_owned();
     if text("url").is_empty() {
@@ -24,13 +26,20 @@ pub(super) fn build(
     }
     let headers = parameters.all("header").flat_map(str::lines);
     let headers = headers.filter(|line| !line.trim().is_empty());
+    let client = parameters.text("client_ip").map(|ip| v1::Header {
+        name: ExplainRequest::CLIENT_IP_HEADER.to_owned(),
+        value: ip.to_owned(),
+    });
     let request = v1::ExplainRequest {
         url: text("url"),
         host: text("host"),
-        headers: headers.map(header).collect::<Result<_, _>>()?,
+        headers: headers
+            .map(header)
+            .chain(client.map(Ok))
+            .collect::<Result<_, _>>()?,
         method: text("method"),
     };
-    let explanation = explainer(request).map_err(|status| {
+    let explanation = explainer(request, scope).map_err(|status| {
         ViewError::Invalid(status.message().trim_start_matches("skein: ").to_owned())
     })?;
     Ok(Explain {

@@ -87,7 +87,7 @@ fn required(parameters: &Parameters, name: &str) -> Result<ConfigRevision, ViewE
     number.ok_or_else(|| ViewError::Invalid(format!("`{name}` is missing; set it to a version")))
 }
 
-fn summary(version: history::Version) -> VersionSummary {
+pub(super) fn summary(version: history::Version) -> VersionSummary {
     let how = match (version.origin, version.restored) {
         (Origin::Write, _) => String::new(),
         (Origin::Staged, _) => "staged".to_owned(),

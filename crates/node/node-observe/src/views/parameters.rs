@@ -113,7 +113,7 @@ fn accepted(view: ViewName) -> &'static [&'static str] {
         ViewName::History => &["before", "limit"],
         ViewName::Version | ViewName::Impact => &["version"],
         ViewName::Diff => &["from", "to"],
-        ViewName::Explain => &["url", "method", "host", "header"],
+        ViewName::Explain => &["url", "method", "host", "header", "client_ip"],
     }
 }
 

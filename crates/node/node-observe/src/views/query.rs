@@ -20,6 +20,7 @@ use crate::views::context::{Context, ViewSources};
 use crate::views::explain::Explainer;
 use crate::views::parameters::Parameters;
 use crate::views::snapshot::{self, Snapshot};
+use crate::views::team::{self, Team};
 use crate::views::topology::MeshTopology;
 use crate::views::{
     certificates, config, confirmation, doctor, errors, events, explain, history, instances,
@@ -56,6 +57,8 @@ struct Shared {
     events: Cached<Reports>,
     services: Cached<Reports>,
     doctor: doctor::Examiner,
+    team_errors: Cached<Reports>,
+    team_doctor: Cached<Reports>,
 }
 
 /// One query in flight.
@@ -79,6 +82,8 @@ impl Views {
             events: Cached::default(),
             services: Cached::default(),
             doctor: doctor::Examiner::default(),
+            team_errors: Cached::default(),
+            team_doctor: Cached::default(),
         }))
     }
 
@@ -101,7 +106,7 @@ impl Views {
         self.query_as(None, view, parameters).await
     }
 
-    /// `team` limits the `instances` view, and no other, to the namespaces that it may read.
+    /// `team` limits the view to the namespaces that it may read.
     pub(super) async fn query_as(
         &self,
         team: Option<Caller>,
@@ -127,12 +132,15 @@ impl Views {
             context: Arc::new(context),
             parameters,
         };
-        Box::pin(query.dispatch(view, team)).await
+        match team {
+            Some(team) => Box::pin(query.dispatch_for_team(view, team)).await,
+            None => Box::pin(query.dispatch(view)).await,
+        }
     }
 }
 
 impl Query {
-    async fn dispatch(self, view: ViewName, team: Option<Caller>) -> Result<Bytes, ViewError> {
+    async fn dispatch(self, view: ViewName) -> Result<Bytes, ViewError> {
         let shared = Arc::clone(&self.shared);
         match view {
             ViewName::Overview => {
@@ -153,7 +161,7 @@ impl Query {
                 let request = certificates::request();
                 let fetched = self.reports(&shared.certificates, request).await;
                 let origin = self.origin_of(&fetched);
-                (self.build(move |it, _| Ok(certificates::build(it, origin, &fetched)))).await
+                (self.build(move |it, _| Ok(certificates::build(it, origin, &fetched, None)))).await
             }
             ViewName::Events => {
                 let fetched = self.reports(&shared.events, events::request()).await;
@@ -171,14 +179,7 @@ impl Query {
                 let xds = self.xds(self.parameters.limit(XDS_CLIENTS_DEFAULT)?).await;
                 self.build(|_, _| Ok(xds)).await
             }
-            ViewName::Instances => {
-                let catalog = shared.sources.services.clone();
-                let fetched = instances::fetch(&shared.sources.reporters, &self.parameters).await?;
-                (self.build(move |context, it| {
-                    instances::build(context, &catalog, &fetched, it, team.as_ref())
-                }))
-                .await
-            }
+            ViewName::Instances => self.instances(None).await,
             ViewName::Config => self.build(config::build).await,
             ViewName::History => self.build(history::list).await,
             ViewName::Version => self.build(history::version).await,
@@ -186,10 +187,83 @@ impl Query {
             ViewName::Rollouts => self.build(|context, _| Ok(rollouts::build(context))).await,
             ViewName::Impact => Box::pin(self.impact()).await,
             ViewName::Explain => {
-                (self.build(move |context, it| explain::build(context, &shared.explainer, it)))
-                    .await
+                (self
+                    .build(move |context, it| explain::build(context, &shared.explainer, it, None)))
+                .await
             }
         }
+    }
+
+    async fn dispatch_for_team(self, view: ViewName, caller: Caller) -> Result<Bytes, ViewError> {
+        let shared = Arc::clone(&self.shared);
+        match view {
+            ViewName::Instances => self.instances(Some(caller)).await,
+            ViewName::Top => {
+                let all = self.snapshot().await;
+                (self.build_for(caller, move |team, it| {
+                    traffic::top(&all.within(&team.scope), it)
+                }))
+                .await
+            }
+            ViewName::Endpoints => {
+                let all = self.snapshot().await;
+                (self.build_for(caller, move |team, it| {
+                    traffic::endpoints(&all.within(&team.scope), it)
+                }))
+                .await
+            }
+            ViewName::Errors => {
+                let request = team::failures_request(&self.context);
+                let fetched = self.reports(&shared.team_errors, request).await;
+                let origin = self.origin_of(&fetched);
+                (self.build_for(caller, move |team, it| team.errors(origin, &fetched, it))).await
+            }
+            ViewName::Certificates => {
+                let request = certificates::request();
+                let fetched = self.reports(&shared.certificates, request).await;
+                let origin = self.origin_of(&fetched);
+                (self.build_for(caller, move |team, _| {
+                    Ok(team.certificates(origin, &fetched))
+                }))
+                .await
+            }
+            ViewName::Events => {
+                let fetched = self.reports(&shared.events, events::request()).await;
+                (self.build_for(caller, move |team, it| team.events(&fetched, it))).await
+            }
+            ViewName::Doctor => {
+                let request = team::doctor_request();
+                let fetched = self.reports(&shared.team_doctor, request).await;
+                let origin = self.origin_of(&fetched);
+                (self.build_for(caller, move |team, _| {
+                    Ok(team.doctor(&shared.sources, origin, &fetched))
+                }))
+                .await
+            }
+            ViewName::Explain => {
+                (self.build_for(caller, move |team, it| team.explain(&shared.explainer, it))).await
+            }
+            _ => Err(ViewError::Invalid(format!(
+                "the view `{view}` needs permission to read all config"
+            ))),
+        }
+    }
+
+    async fn build_for<T: Serialize>(
+        self,
+        caller: Caller,
+        view: impl FnOnce(&Team<'_>, &Parameters) -> Result<T, ViewError> + Send + 'static,
+    ) -> Result<Bytes, ViewError> {
+        (self.build(move |context, it| view(&Team::new(context, &caller)?, it))).await
+    }
+
+    async fn instances(self, team: Option<Caller>) -> Result<Bytes, ViewError> {
+        let sources = Arc::clone(&self.shared.sources);
+        let fetched = instances::fetch(&sources.reporters, &self.parameters).await?;
+        (self.build(move |context, it| {
+            instances::build(context, &sources.services, &fetched, it, team.as_ref())
+        }))
+        .await
     }
 
     async fn doctor(self) -> Result<Bytes, ViewError> {

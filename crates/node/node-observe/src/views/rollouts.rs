@@ -26,7 +26,7 @@ pub(super) fn of_version(context: &Context, version: u64) -> Option<RolloutView>
     all(context).find(|it| it.version == version || it.reverted_by == Some(version))
 }
 
-fn all(context: &Context) -> impl Iterator<Item = RolloutView> {
+pub(super) fn all(context: &Context) -> impl Iterator<Item = RolloutView> {
     let rollouts = context.image.iter().flat_map(record::all);
     rollouts.map(|rollout| describe(rollout, context.origin.time_ms))
 }

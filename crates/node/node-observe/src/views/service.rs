@@ -1,18 +1,18 @@
 //! `skein.report.v1.Views`, for the identities of the mesh and for etcd users.
 
-use control_api::report::{QueryRequest, QueryResponse, views_server};
+use control_api::report::{Parameter, QueryRequest, QueryResponse, views_server};
 use mesh_report::view::{ViewError, ViewName};
-use model::CONFIG_PREFIX;
-use node_config::history::Access;
+use node_config::scope;
 use store_api::verdict::Proposed;
-use store_mvcc::{Caller, KeyRange};
-use store_server::{StoreServer, auth_error, caller_of};
+use store_mvcc::Caller;
+use store_server::StoreServer;
 use tonic::{Request, Response, Status};
 
 use crate::views::instances::split_name;
 use crate::views::query::Views;
+use crate::views::team;
 
-/// The views for etcd users. One that may not read all config gets only the instances of the
+/// The views for etcd users. One that may not read all config gets only some views, of the
 /// namespaces that it may read.
 #[derive(Clone)]
 pub struct UserViews {
@@ -23,22 +23,19 @@ pub struct UserViews {
 impl UserViews {
     /// Returns the caller if it may see only a part of the view.
     fn authorize(&self, call: &Request<QueryRequest>) -> Result<Option<Caller>, Status> {
-        let (image, caller) = (self.server.store().image(), caller_of(call));
-        let Err(denial) = image
-            .auth()
-            .check_read(&caller, &KeyRange::prefix(CONFIG_PREFIX))
-        else {
-            return Ok(None);
-        };
-        let (access, query) = (Access::new(&image, &caller), call.get_ref());
-        let mut named = query.parameters.iter().filter(|it| it.name == "service");
-        let is_allowed = matches!(query.view.parse::<ViewName>(), Ok(ViewName::Instances))
-            && access.check_reader().is_ok()
-            && named.all(|it| access.may_read_namespace(split_name(&it.value).0));
-        match is_allowed {
-            true => Ok(Some(caller)),
-            false => Err(Proposed::No.mark(auth_error(denial))),
-        }
+        let query = call.get_ref();
+        let view = query.view.parse().ok();
+        scope::team(&self.server.store().image(), call, |access| {
+            let is_allowed = |it: &Parameter| match (view, it.name.as_str()) {
+                // Whether these exist is not the team's to know.
+                (_, "service") | (Some(ViewName::Endpoints), "cluster") => {
+                    access.may_read_namespace(split_name(&it.value).0)
+                }
+                (_, name) => name != "can_stop",
+            };
+            view.is_some_and(|it| team::VIEWS.contains(&it))
+                && query.parameters.iter().all(is_allowed)
+        })
     }
 }
 

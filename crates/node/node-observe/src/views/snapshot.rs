@@ -7,6 +7,7 @@ use std::time::Duration;
 use dashboard::graph::{LiveGraph, Topology};
 use mesh_report::merge::{self, rates};
 use mesh_report::report::{Counters, Report, ReportRequest, merge_timelines};
+use mesh_report::scope::Scope;
 use mesh_report::view::{EndpointRow, Origin, Sample, Traffic};
 use model::NodeName;
 use node_mesh::reports::{Fetched, Reporters};
@@ -83,6 +84,25 @@ impl Snapshot {
             history: merge::samples(&points),
             endpoints,
             graph: Arc::new(graph),
+        }
+    }
+
+    /// What `scope` sees of the traffic and the endpoints. The graph still has every vertex, but
+    /// only those of visible traffic are not idle.
+    pub(super) fn within(&self, scope: &Scope) -> Self {
+        let nodes = self.nodes.iter();
+        let nodes = BTreeMap::from_iter(nodes.map(|(node, it)| (node.clone(), scope.counters(it))));
+        let traffic = Counters::sum(nodes.values());
+        let endpoints = self.endpoints.iter().filter(|it| scope.owns(&it.cluster));
+        let endpoints = Vec::from_iter(endpoints.cloned());
+        Self {
+            origin: self.origin.clone(),
+            topology: self.topology.clone(),
+            graph: Arc::new(LiveGraph::new(&self.topology, &traffic, &endpoints)),
+            total: rates(&traffic.total, traffic.span_ms),
+            history: Vec::new(),
+            nodes,
+            endpoints,
         }
     }
 

@@ -27,7 +27,7 @@ use crate::views::{certificates, history, rollouts, settings};
 /// The fastest of this many requests to a server counts. The first may have to open a connection.
 const ROUNDS: usize = 3;
 /// The newest versions, among which the cause of a problem is looked for.
-const VERSIONS_MAX: usize = 30;
+pub(super) const VERSIONS_MAX: usize = 30;
 /// The warnings of a node's status that other facts cover.
 const COVERED_WARNINGS: [&str; 6] = [
     LOST_LOG_WARNING,
@@ -173,7 +173,7 @@ pub(super) fn facts(
         quota_percent: used.checked_div(status.quota_bytes).unwrap_or(0),
         store_bytes: (context.image.as_ref()).map_or(0, store_mvcc::Image::resident_bytes),
         nodes,
-        certificates: certificates::rows(context, reports),
+        certificates: certificates::rows(context, reports, None),
         xds,
         services,
         settings: settings::facts(config, reports),
@@ -208,7 +208,7 @@ pub(super) fn uncovered_domains(context: &Context) -> Vec<String> {
 }
 
 /// The facts that the status has.
-fn known_nodes(context: &Context, services: &Catalog) -> Vec<NodeFacts> {
+pub(super) fn known_nodes(context: &Context, services: &Catalog) -> Vec<NodeFacts> {
     let hosts = services.service_ports();
     let name = |it: &v1::Warning| it.about.strip_prefix("name ").map(str::to_owned);
     let facts = |node: &v1::NodeStatus| {

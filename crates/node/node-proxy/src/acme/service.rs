@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use control_api::WITHIN_LIMITS_KEY;
 use control_api::certificate::certificates_server::Certificates;
 use control_api::certificate::{self as api, State};
+use mesh_report::scope::Scope;
 use node_base::blocking;
 use node_config::cache::ConfigCache;
+use node_config::scope;
 use node_trust::records::{self, Change, Record, RecordSet, Records};
 use proxy_acme::InternalRoot;
 use proxy_config::compiled::CertificateId;
@@ -29,10 +31,15 @@ pub struct CertificateService {
 impl Certificates for CertificateService {
     async fn list(
         &self,
-        _: Request<api::ListRequest>,
+        request: Request<api::ListRequest>,
     ) -> Result<Response<api::ListResponse>, Status> {
         let (image, config) = (self.records.image().await?, self.config.clone());
-        let certificates = blocking::run(move || list(&image, &config)).await;
+        let team = scope::team(&image, &request, |_| true)?;
+        let certificates = blocking::run(move || {
+            let scope = team.map(|team| scope::of(&team, &image, &config));
+            list(&image, &config, scope.as_ref())
+        });
+        let certificates = certificates.await;
         Ok(Response::new(api::ListResponse { certificates }))
     }
 
@@ -47,7 +54,7 @@ impl Certificates for CertificateService {
             let (mut change, mut certificates) = (Change::new(), Vec::new());
             let is_requested = |id: &CertificateId| id.host.eq_ignore_ascii_case(&host);
             for id in needed.keys().filter(|id| is_requested(id)) {
-                certificates.push(describe(&set, id, &needed, now()));
+                certificates.push(describe(&set, id, &needed, now(), None));
                 let (id, _) = next_attempt(&set, &needed, id, now());
                 if is_limited && !plan::may_retry_early(&set, id, now()) {
                     continue;
@@ -112,13 +119,15 @@ impl CertificateService {
     }
 }
 
-/// Every certificate that the config of `image` needs or that is still stored, by host.
-pub fn list(image: &Image, config: &ConfigCache) -> Vec<api::Certificate> {
+/// Every certificate that the config of `image` needs or that is still stored, by host. With a
+/// `scope`, only those for its domains.
+pub fn list(image: &Image, config: &ConfigCache, scope: Option<&Scope>) -> Vec<api::Certificate> {
     let (set, needed) = (records::list(image, PREFIX), manager::needed(config, image));
     let stored = ISSUED.iter(&set).map(|(id, _)| id);
     let ids: BTreeSet<_> = stored.chain(needed.keys().cloned()).collect();
-    let describe = |id| describe(&set, id, &needed, now());
-    let mut certificates: Vec<_> = ids.iter().map(describe).collect();
+    let describe = |id| describe(&set, id, &needed, now(), scope);
+    let visible = ids.iter().filter(|id| is_visible(id, scope));
+    let mut certificates: Vec<_> = visible.map(describe).collect();
     certificates.sort_by(|a, b| a.host.cmp(&b.host));
     certificates
 }
@@ -136,7 +145,17 @@ fn next_attempt<'a>(
     }
 }
 
-fn describe(set: &RecordSet, id: &CertificateId, all: &Needed, now: u64) -> api::Certificate {
+fn is_visible(id: &CertificateId, scope: Option<&Scope>) -> bool {
+    scope.is_none_or(|it| it.domains.contains(&*id.host))
+}
+
+fn describe(
+    set: &RecordSet,
+    id: &CertificateId,
+    all: &Needed,
+    now: u64,
+    scope: Option<&Scope>,
+) -> api::Certificate {
     let issued = ISSUED.get(set, id).and_then(Record::decode::<Issued>);
     let certificate = issued.map(|issued| issued.certificate);
     let needed = all.get(id);
@@ -157,18 +176,29 @@ fn describe(set: &RecordSet, id: &CertificateId, all: &Needed, now: u64) -> api:
         _ => State::Valid,
     };
     let listeners = needed.iter().flat_map(|needed| &needed.listeners);
+    let listeners = listeners.map(ToString::to_string);
+    let mut listeners = Vec::from_iter(listeners.map(|name| match scope {
+        Some(scope) => scope.listener(&name).to_owned(),
+        None => name,
+    }));
+    listeners.dedup();
+    // The order that caused a pause, or that of a wildcard, may be another namespace's.
+    let last_error = match &pause {
+        Some(_) if scope.is_some() => "all orders are paused; ask an administrator".to_owned(),
+        Some(pause) => format!("all orders are paused: {}", pause.last_error),
+        None if order.last_error.is_empty() || is_visible(ordered, scope) => order.last_error,
+        None => "the order of another namespace's wildcard, which covers it, failed".to_owned(),
+    };
     api::Certificate {
         host: id.host.to_string(),
         issuer: id.issuer.to_string(),
         state: state.into(),
-        listeners: listeners.map(ToString::to_string).collect(),
+        listeners,
         serial: certificate.map(|it| it.serial).unwrap_or_default(),
         not_after: not_after.unwrap_or(0),
         next_attempt: pause.as_ref().map(|it| it.until).or(due).unwrap_or(0),
         failures: order.failures,
-        last_error: pause.map_or(order.last_error, |it| {
-            format!("all orders are paused: {}", it.last_error)
-        }),
+        last_error,
     }
 }
 

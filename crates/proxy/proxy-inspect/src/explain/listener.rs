@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::http2::{custom_options, keepalive_times};
 
 /// A listener.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExplainedListener {
     /// The listener's name.
     pub name: String,

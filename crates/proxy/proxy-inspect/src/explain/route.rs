@@ -224,7 +224,7 @@ impl fmt::Display for ExplainedRoute {
 }
 
 /// Each page, with the level that configures it.
-fn error_page_lines(levels: [(&str, &ErrorPages); 3]) -> Vec<String> {
+pub(super) fn error_page_lines<const N: usize>(levels: [(&str, &ErrorPages); N]) -> Vec<String> {
     let lines = levels.into_iter().flat_map(|(level, pages)| {
         pages
             .entries()

@@ -71,8 +71,9 @@ pub(super) fn requirement_for(path: &str) -> Requirement {
         _ if path.starts_with("/skein.change.v1.") => Requirement::User,
         // These check the namespaces that a call concerns.
         _ if path.starts_with("/skein.report.v1.") => Requirement::User,
-        "/skein.certificate.v1.Certificates/List" => Requirement::ReadConfig,
-        "/skein.certificate.v1.Certificates/InternalRoot" => Requirement::User,
+        // `List` returns only the hosts of the namespaces that its caller may read.
+        "/skein.certificate.v1.Certificates/List"
+        | "/skein.certificate.v1.Certificates/InternalRoot" => Requirement::User,
         _ if path.starts_with("/skein.certificate.v1.") => Requirement::RootLinearizable,
         // Apply also checks changes of users, but only after the password has been hashed.
         _ if path.starts_with("/etcdserverpb.Auth/") => Requirement::Root,

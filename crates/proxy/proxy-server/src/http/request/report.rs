@@ -175,10 +175,17 @@ fn describe(
         grpc_status: record.grpc_status,
         flags: record.flags().map(|flag| flag.code().to_owned()).collect(),
         details: cause(record),
+        filter_resource: Some(filter_resource(record).unwrap_or_default()),
         attempts: record.attempts,
         trace_id: record.span.map(|span| format!("{:032x}", span.trace_id)),
         ..Failure::default()
     }
+}
+
+/// The resource whose filter replied to the request.
+fn filter_resource(record: &RequestRecord<'_>) -> Option<String> {
+    let log = record.filters.as_ref()?.borrow();
+    Some(log.reply.as_ref()?.filter.resource.to_string())
 }
 
 /// Why a request failed. Empty only if the upstream itself sent the error.
