@@ -47,15 +47,15 @@ impl KeyHistory {
             false => Some(&self.scope_of(key)?.prefix),
         };
         let mut sizes = BTreeMap::new();
-        for entry in self.keys.iter().map(Entry::new) {
-            *sizes.entry(owner_of(entry.key)?).or_insert(0) += entry.bytes;
+        for (key, versions) in &self.keys {
+            *sizes.entry(owner_of(key)?).or_insert(0) += Entry::new(key, versions).bytes;
         }
         let (&owner, size) = sizes.iter().max_by_key(|(_, size)| **size)?;
         let excess = excess.min(size - target / sizes.len() as u64);
 
         let keys = self.range(KeyRange::prefix(owner.clone()));
         let owned = keys.filter(|(key, _)| owner_of(key) == Some(owner));
-        let mut entries = Vec::from_iter(owned.map(Entry::new));
+        let mut entries = Vec::from_iter(owned.map(|(key, versions)| Entry::new(key, versions)));
         let prefix = match can_evict {
             true => self.part_to_shrink(owner, &entries),
             false => owner.clone(),
@@ -109,7 +109,7 @@ impl KeyHistory {
 }
 
 impl<'a> Entry<'a> {
-    fn new((key, versions): (&'a Bytes, &'a Versions)) -> Self {
+    fn new(key: &'a Bytes, versions: &'a Versions) -> Self {
         Self {
             key,
             versions,
