@@ -77,6 +77,18 @@ fn the_rust_client_is_light_and_changes_nothing_in_its_program() {
 }
 
 #[test]
+fn the_light_client_keeps_the_modules_that_it_re_exports() {
+    // Tests are built with every feature, so they would not miss a module.
+    let source = include_str!("../../crates/store-api/src/generated/etcdserverpb.rs");
+    let lines = Vec::from_iter(source.lines());
+    let modules = Vec::from_iter(lines.windows(2).filter(|it| it[1].starts_with("pub mod ")));
+    assert!(modules.iter().any(|it| it[1].contains("kv_server")));
+    for module in modules {
+        assert!(!module[0].contains("cfg("), "{module:?}");
+    }
+}
+
+#[test]
 fn the_client_crates_bring_no_part_of_the_store_or_the_proxy() {
     let clients = "-e no-dev -p store-client -p store-api -p control-api";
     assert_absent(clients, &["store-mvcc", "store-disk", "proxy-config"]);

@@ -22,6 +22,9 @@ impl ServiceGenerator for ClientAndServer {
     }
 }
 
+/// Marks what needs the crate `rpc`. The rest is part of what `store-client` re-exports.
+const SERVER_ONLY: &str = r#"#[cfg(feature = "server")]"#;
+
 fn server(service: &Service, text: &mut String) {
     let name = &service.name;
     let full_name = format!("{}.{}", service.package, service.proto_name);
@@ -33,7 +36,6 @@ fn server(service: &Service, text: &mut String) {
         text,
         r#"
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod {module}_server {{
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -45,6 +47,7 @@ pub mod {module}_server {{
     #[derive(Debug)]
     pub struct {name}Server<T> {{
         inner: Arc<T>,
+        {SERVER_ONLY}
         limits: rpc::MessageLimits,
     }}
     impl<T> {name}Server<T> {{
@@ -52,9 +55,10 @@ pub mod {module}_server {{
             Self::from_arc(Arc::new(inner))
         }}
         pub fn from_arc(inner: Arc<T>) -> Self {{
-            Self {{ inner, limits: rpc::MessageLimits::default() }}
+            Self {{ inner, {SERVER_ONLY} limits: rpc::MessageLimits::default() }}
         }}
         /// Overrides the default message size limits.
+        {SERVER_ONLY}
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {{
             Self {{ limits, ..self }}
@@ -62,9 +66,10 @@ pub mod {module}_server {{
     }}
     impl<T> Clone for {name}Server<T> {{
         fn clone(&self) -> Self {{
-            Self {{ inner: Arc::clone(&self.inner), limits: self.limits }}
+            Self {{ inner: Arc::clone(&self.inner), {SERVER_ONLY} limits: self.limits }}
         }}
     }}
+    {SERVER_ONLY}
     impl<T: {name}> rpc::Service for {name}Server<T> {{
         const NAME: &'static str = "{full_name}";
         fn call(&self, call: rpc::Call) -> rpc::Answering {{

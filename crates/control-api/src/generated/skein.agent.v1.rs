@@ -208,7 +208,6 @@ pub struct Host {
     >,
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod feed_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -234,6 +233,7 @@ pub mod feed_server {
     #[derive(Debug)]
     pub struct FeedServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> FeedServer<T> {
@@ -243,10 +243,12 @@ pub mod feed_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -256,10 +258,12 @@ pub mod feed_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Feed> rpc::Service for FeedServer<T> {
         const NAME: &'static str = "skein.agent.v1.Feed";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -400,7 +404,6 @@ pub mod feed_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod selective_feed_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -425,6 +428,7 @@ pub mod selective_feed_server {
     #[derive(Debug)]
     pub struct SelectiveFeedServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> SelectiveFeedServer<T> {
@@ -434,10 +438,12 @@ pub mod selective_feed_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -447,10 +453,12 @@ pub mod selective_feed_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: SelectiveFeed> rpc::Service for SelectiveFeedServer<T> {
         const NAME: &'static str = "skein.agent.v1.SelectiveFeed";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -589,7 +597,6 @@ pub mod selective_feed_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod relay_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -615,6 +622,7 @@ pub mod relay_server {
     #[derive(Debug)]
     pub struct RelayServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> RelayServer<T> {
@@ -624,10 +632,12 @@ pub mod relay_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -637,10 +647,12 @@ pub mod relay_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Relay> rpc::Service for RelayServer<T> {
         const NAME: &'static str = "skein.agent.v1.Relay";
         fn call(&self, call: rpc::Call) -> rpc::Answering {

@@ -31,7 +31,6 @@ pub struct SetKeyRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetKeyResponse {}
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod keys_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -49,6 +48,7 @@ pub mod keys_server {
     #[derive(Debug)]
     pub struct KeysServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> KeysServer<T> {
@@ -58,10 +58,12 @@ pub mod keys_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -71,10 +73,12 @@ pub mod keys_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Keys> rpc::Service for KeysServer<T> {
         const NAME: &'static str = "skein.backup.v1.Keys";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -209,7 +213,6 @@ pub mod keys_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod recovery_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -234,6 +237,7 @@ pub mod recovery_server {
     #[derive(Debug)]
     pub struct RecoveryServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> RecoveryServer<T> {
@@ -243,10 +247,12 @@ pub mod recovery_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -256,10 +262,12 @@ pub mod recovery_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Recovery> rpc::Service for RecoveryServer<T> {
         const NAME: &'static str = "skein.backup.v1.Recovery";
         fn call(&self, call: rpc::Call) -> rpc::Answering {

@@ -118,7 +118,6 @@ impl State {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod certificates_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -158,6 +157,7 @@ pub mod certificates_server {
     #[derive(Debug)]
     pub struct CertificatesServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> CertificatesServer<T> {
@@ -167,10 +167,12 @@ pub mod certificates_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -180,10 +182,12 @@ pub mod certificates_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Certificates> rpc::Service for CertificatesServer<T> {
         const NAME: &'static str = "skein.certificate.v1.Certificates";
         fn call(&self, call: rpc::Call) -> rpc::Answering {

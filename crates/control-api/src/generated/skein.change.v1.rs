@@ -589,7 +589,6 @@ impl SteerAction {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod changes_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -637,6 +636,7 @@ pub mod changes_server {
     #[derive(Debug)]
     pub struct ChangesServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> ChangesServer<T> {
@@ -646,10 +646,12 @@ pub mod changes_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -659,10 +661,12 @@ pub mod changes_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Changes> rpc::Service for ChangesServer<T> {
         const NAME: &'static str = "skein.change.v1.Changes";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -918,7 +922,6 @@ pub mod changes_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod rollouts_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -945,6 +948,7 @@ pub mod rollouts_server {
     #[derive(Debug)]
     pub struct RolloutsServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> RolloutsServer<T> {
@@ -954,10 +958,12 @@ pub mod rollouts_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -967,10 +973,12 @@ pub mod rollouts_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Rollouts> rpc::Service for RolloutsServer<T> {
         const NAME: &'static str = "skein.change.v1.Rollouts";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -1136,7 +1144,6 @@ pub mod rollouts_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod proposals_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1157,6 +1164,7 @@ pub mod proposals_server {
     #[derive(Debug)]
     pub struct ProposalsServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> ProposalsServer<T> {
@@ -1166,10 +1174,12 @@ pub mod proposals_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -1179,10 +1189,12 @@ pub mod proposals_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Proposals> rpc::Service for ProposalsServer<T> {
         const NAME: &'static str = "skein.change.v1.Proposals";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -1320,7 +1332,6 @@ pub mod proposals_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod namespaces_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1375,6 +1386,7 @@ pub mod namespaces_server {
     #[derive(Debug)]
     pub struct NamespacesServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> NamespacesServer<T> {
@@ -1384,10 +1396,12 @@ pub mod namespaces_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -1397,10 +1411,12 @@ pub mod namespaces_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Namespaces> rpc::Service for NamespacesServer<T> {
         const NAME: &'static str = "skein.change.v1.Namespaces";
         fn call(&self, call: rpc::Call) -> rpc::Answering {

@@ -28,7 +28,6 @@ pub struct OpenResponse {
     pub data: ::prost::bytes::Bytes,
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod forwarding_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -60,6 +59,7 @@ pub mod forwarding_server {
     #[derive(Debug)]
     pub struct ForwardingServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> ForwardingServer<T> {
@@ -69,10 +69,12 @@ pub mod forwarding_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -82,10 +84,12 @@ pub mod forwarding_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Forwarding> rpc::Service for ForwardingServer<T> {
         const NAME: &'static str = "skein.forward.v1.Forwarding";
         fn call(&self, call: rpc::Call) -> rpc::Answering {

@@ -581,7 +581,6 @@ impl RotationStage {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod enrollment_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -613,6 +612,7 @@ pub mod enrollment_server {
     #[derive(Debug)]
     pub struct EnrollmentServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> EnrollmentServer<T> {
@@ -622,10 +622,12 @@ pub mod enrollment_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -635,10 +637,12 @@ pub mod enrollment_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Enrollment> rpc::Service for EnrollmentServer<T> {
         const NAME: &'static str = "skein.identity.v1.Enrollment";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -831,7 +835,6 @@ pub mod enrollment_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod identity_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -931,6 +934,7 @@ pub mod identity_server {
     #[derive(Debug)]
     pub struct IdentityServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> IdentityServer<T> {
@@ -940,10 +944,12 @@ pub mod identity_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -953,10 +959,12 @@ pub mod identity_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Identity> rpc::Service for IdentityServer<T> {
         const NAME: &'static str = "skein.identity.v1.Identity";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -1395,7 +1403,6 @@ pub mod identity_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod adoption_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1413,6 +1420,7 @@ pub mod adoption_server {
     #[derive(Debug)]
     pub struct AdoptionServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> AdoptionServer<T> {
@@ -1422,10 +1430,12 @@ pub mod adoption_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -1435,10 +1445,12 @@ pub mod adoption_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Adoption> rpc::Service for AdoptionServer<T> {
         const NAME: &'static str = "skein.identity.v1.Adoption";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -1573,7 +1585,6 @@ pub mod adoption_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod fleet_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1605,6 +1616,7 @@ pub mod fleet_server {
     #[derive(Debug)]
     pub struct FleetServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> FleetServer<T> {
@@ -1614,10 +1626,12 @@ pub mod fleet_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -1627,10 +1641,12 @@ pub mod fleet_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Fleet> rpc::Service for FleetServer<T> {
         const NAME: &'static str = "skein.identity.v1.Fleet";
         fn call(&self, call: rpc::Call) -> rpc::Answering {

@@ -97,7 +97,6 @@ pub struct RestartResponse {
     pub repeated: bool,
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod reports_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -115,6 +114,7 @@ pub mod reports_server {
     #[derive(Debug)]
     pub struct ReportsServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> ReportsServer<T> {
@@ -124,10 +124,12 @@ pub mod reports_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -137,10 +139,12 @@ pub mod reports_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Reports> rpc::Service for ReportsServer<T> {
         const NAME: &'static str = "skein.report.v1.Reports";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -275,7 +279,6 @@ pub mod reports_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod reporting_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -301,6 +304,7 @@ pub mod reporting_server {
     #[derive(Debug)]
     pub struct ReportingServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> ReportingServer<T> {
@@ -310,10 +314,12 @@ pub mod reporting_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -323,10 +329,12 @@ pub mod reporting_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Reporting> rpc::Service for ReportingServer<T> {
         const NAME: &'static str = "skein.report.v1.Reporting";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -466,7 +474,6 @@ pub mod reporting_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod views_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -486,6 +493,7 @@ pub mod views_server {
     #[derive(Debug)]
     pub struct ViewsServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> ViewsServer<T> {
@@ -495,10 +503,12 @@ pub mod views_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -508,10 +518,12 @@ pub mod views_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Views> rpc::Service for ViewsServer<T> {
         const NAME: &'static str = "skein.report.v1.Views";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -648,7 +660,6 @@ pub mod views_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod holders_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -669,6 +680,7 @@ pub mod holders_server {
     #[derive(Debug)]
     pub struct HoldersServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> HoldersServer<T> {
@@ -678,10 +690,12 @@ pub mod holders_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -691,10 +705,12 @@ pub mod holders_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Holders> rpc::Service for HoldersServer<T> {
         const NAME: &'static str = "skein.report.v1.Holders";
         fn call(&self, call: rpc::Call) -> rpc::Answering {

@@ -379,7 +379,6 @@ pub struct OidcSessionResponse {
     pub ended: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod issuance_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -397,6 +396,7 @@ pub mod issuance_server {
     #[derive(Debug)]
     pub struct IssuanceServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> IssuanceServer<T> {
@@ -406,10 +406,12 @@ pub mod issuance_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -419,10 +421,12 @@ pub mod issuance_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Issuance> rpc::Service for IssuanceServer<T> {
         const NAME: &'static str = "skein.service.v1.Issuance";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -557,7 +561,6 @@ pub mod issuance_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod instances_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -575,6 +578,7 @@ pub mod instances_server {
     #[derive(Debug)]
     pub struct InstancesServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> InstancesServer<T> {
@@ -584,10 +588,12 @@ pub mod instances_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -597,10 +603,12 @@ pub mod instances_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Instances> rpc::Service for InstancesServer<T> {
         const NAME: &'static str = "skein.service.v1.Instances";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -738,7 +746,6 @@ pub mod instances_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod restarts_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -757,6 +764,7 @@ pub mod restarts_server {
     #[derive(Debug)]
     pub struct RestartsServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> RestartsServer<T> {
@@ -766,10 +774,12 @@ pub mod restarts_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -779,10 +789,12 @@ pub mod restarts_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Restarts> rpc::Service for RestartsServer<T> {
         const NAME: &'static str = "skein.service.v1.Restarts";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -921,7 +933,6 @@ pub mod restarts_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod oidc_sessions_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -939,6 +950,7 @@ pub mod oidc_sessions_server {
     #[derive(Debug)]
     pub struct OidcSessionsServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> OidcSessionsServer<T> {
@@ -948,10 +960,12 @@ pub mod oidc_sessions_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -961,10 +975,12 @@ pub mod oidc_sessions_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: OidcSessions> rpc::Service for OidcSessionsServer<T> {
         const NAME: &'static str = "skein.service.v1.OidcSessions";
         fn call(&self, call: rpc::Call) -> rpc::Answering {

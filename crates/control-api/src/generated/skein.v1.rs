@@ -532,7 +532,6 @@ impl Liveness {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod config_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -563,6 +562,7 @@ pub mod config_server {
     #[derive(Debug)]
     pub struct ConfigServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> ConfigServer<T> {
@@ -572,10 +572,12 @@ pub mod config_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -585,10 +587,12 @@ pub mod config_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Config> rpc::Service for ConfigServer<T> {
         const NAME: &'static str = "skein.v1.Config";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -762,7 +766,6 @@ pub mod config_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod mesh_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -801,6 +804,7 @@ pub mod mesh_server {
     #[derive(Debug)]
     pub struct MeshServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> MeshServer<T> {
@@ -810,10 +814,12 @@ pub mod mesh_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -823,10 +829,12 @@ pub mod mesh_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Mesh> rpc::Service for MeshServer<T> {
         const NAME: &'static str = "skein.v1.Mesh";
         fn call(&self, call: rpc::Call) -> rpc::Answering {

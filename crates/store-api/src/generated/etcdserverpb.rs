@@ -1095,7 +1095,6 @@ impl AlarmType {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod kv_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1154,6 +1153,7 @@ pub mod kv_server {
     #[derive(Debug)]
     pub struct KvServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> KvServer<T> {
@@ -1163,10 +1163,12 @@ pub mod kv_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -1176,10 +1178,12 @@ pub mod kv_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Kv> rpc::Service for KvServer<T> {
         const NAME: &'static str = "etcdserverpb.KV";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -1456,7 +1460,6 @@ pub mod kv_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod watch_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1480,6 +1483,7 @@ pub mod watch_server {
     #[derive(Debug)]
     pub struct WatchServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> WatchServer<T> {
@@ -1489,10 +1493,12 @@ pub mod watch_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -1502,10 +1508,12 @@ pub mod watch_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Watch> rpc::Service for WatchServer<T> {
         const NAME: &'static str = "etcdserverpb.Watch";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -1640,7 +1648,6 @@ pub mod watch_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod lease_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1695,6 +1702,7 @@ pub mod lease_server {
     #[derive(Debug)]
     pub struct LeaseServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> LeaseServer<T> {
@@ -1704,10 +1712,12 @@ pub mod lease_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -1717,10 +1727,12 @@ pub mod lease_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Lease> rpc::Service for LeaseServer<T> {
         const NAME: &'static str = "etcdserverpb.Lease";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -1992,7 +2004,6 @@ pub mod lease_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod cluster_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -2038,6 +2049,7 @@ pub mod cluster_server {
     #[derive(Debug)]
     pub struct ClusterServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> ClusterServer<T> {
@@ -2047,10 +2059,12 @@ pub mod cluster_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -2060,10 +2074,12 @@ pub mod cluster_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Cluster> rpc::Service for ClusterServer<T> {
         const NAME: &'static str = "etcdserverpb.Cluster";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -2329,7 +2345,6 @@ pub mod cluster_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod maintenance_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -2402,6 +2417,7 @@ pub mod maintenance_server {
     #[derive(Debug)]
     pub struct MaintenanceServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> MaintenanceServer<T> {
@@ -2411,10 +2427,12 @@ pub mod maintenance_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -2424,10 +2442,12 @@ pub mod maintenance_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Maintenance> rpc::Service for MaintenanceServer<T> {
         const NAME: &'static str = "etcdserverpb.Maintenance";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -2777,7 +2797,6 @@ pub mod maintenance_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod auth_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -2928,6 +2947,7 @@ pub mod auth_server {
     #[derive(Debug)]
     pub struct AuthServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> AuthServer<T> {
@@ -2937,10 +2957,12 @@ pub mod auth_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -2950,10 +2972,12 @@ pub mod auth_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Auth> rpc::Service for AuthServer<T> {
         const NAME: &'static str = "etcdserverpb.Auth";
         fn call(&self, call: rpc::Call) -> rpc::Answering {

@@ -192,7 +192,6 @@ pub struct ReadLeasesRequest {
     pub session: u64,
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod import_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -233,6 +232,7 @@ pub mod import_server {
     #[derive(Debug)]
     pub struct ImportServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> ImportServer<T> {
@@ -242,10 +242,12 @@ pub mod import_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -255,10 +257,12 @@ pub mod import_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Import> rpc::Service for ImportServer<T> {
         const NAME: &'static str = "importpb.Import";
         fn call(&self, call: rpc::Call) -> rpc::Answering {

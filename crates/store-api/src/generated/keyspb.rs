@@ -374,7 +374,6 @@ pub struct Lock {
     pub waiters: u64,
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod keys_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -428,6 +427,7 @@ pub mod keys_server {
     #[derive(Debug)]
     pub struct KeysServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> KeysServer<T> {
@@ -437,10 +437,12 @@ pub mod keys_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -450,10 +452,12 @@ pub mod keys_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Keys> rpc::Service for KeysServer<T> {
         const NAME: &'static str = "keyspb.Keys";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -722,7 +726,6 @@ pub mod keys_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod previews_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -741,6 +744,7 @@ pub mod previews_server {
     #[derive(Debug)]
     pub struct PreviewsServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> PreviewsServer<T> {
@@ -750,10 +754,12 @@ pub mod previews_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -763,10 +769,12 @@ pub mod previews_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Previews> rpc::Service for PreviewsServer<T> {
         const NAME: &'static str = "keyspb.Previews";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -899,7 +907,6 @@ pub mod previews_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod key_changes_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -934,6 +941,7 @@ pub mod key_changes_server {
     #[derive(Debug)]
     pub struct KeyChangesServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> KeyChangesServer<T> {
@@ -943,10 +951,12 @@ pub mod key_changes_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -956,10 +966,12 @@ pub mod key_changes_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: KeyChanges> rpc::Service for KeyChangesServer<T> {
         const NAME: &'static str = "keyspb.KeyChanges";
         fn call(&self, call: rpc::Call) -> rpc::Answering {

@@ -978,7 +978,6 @@ pub mod voter_verdict {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod raft_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1065,6 +1064,7 @@ pub mod raft_server {
     #[derive(Debug)]
     pub struct RaftServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> RaftServer<T> {
@@ -1074,10 +1074,12 @@ pub mod raft_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -1087,10 +1089,12 @@ pub mod raft_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Raft> rpc::Service for RaftServer<T> {
         const NAME: &'static str = "skeinpb.Raft";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
@@ -1469,7 +1473,6 @@ pub mod raft_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod forward_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -1529,6 +1532,7 @@ pub mod forward_server {
     #[derive(Debug)]
     pub struct ForwardServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> ForwardServer<T> {
@@ -1538,10 +1542,12 @@ pub mod forward_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -1551,10 +1557,12 @@ pub mod forward_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Forward> rpc::Service for ForwardServer<T> {
         const NAME: &'static str = "skeinpb.Forward";
         fn call(&self, call: rpc::Call) -> rpc::Answering {

@@ -68,7 +68,6 @@ pub struct ProclaimResponse {
     pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod election_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -120,6 +119,7 @@ pub mod election_server {
     #[derive(Debug)]
     pub struct ElectionServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> ElectionServer<T> {
@@ -129,10 +129,12 @@ pub mod election_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -142,10 +144,12 @@ pub mod election_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Election> rpc::Service for ElectionServer<T> {
         const NAME: &'static str = "v3electionpb.Election";
         fn call(&self, call: rpc::Call) -> rpc::Answering {

@@ -28,7 +28,6 @@ pub struct UnlockResponse {
     pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
 }
 /// Generated server implementations.
-#[cfg(feature = "server")]
 pub mod lock_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
@@ -53,6 +52,7 @@ pub mod lock_server {
     #[derive(Debug)]
     pub struct LockServer<T> {
         inner: Arc<T>,
+        #[cfg(feature = "server")]
         limits: rpc::MessageLimits,
     }
     impl<T> LockServer<T> {
@@ -62,10 +62,12 @@ pub mod lock_server {
         pub fn from_arc(inner: Arc<T>) -> Self {
             Self {
                 inner,
+                #[cfg(feature = "server")]
                 limits: rpc::MessageLimits::default(),
             }
         }
         /// Overrides the default message size limits.
+        #[cfg(feature = "server")]
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
             Self { limits, ..self }
@@ -75,10 +77,12 @@ pub mod lock_server {
         fn clone(&self) -> Self {
             Self {
                 inner: Arc::clone(&self.inner),
+                #[cfg(feature = "server")]
                 limits: self.limits,
             }
         }
     }
+    #[cfg(feature = "server")]
     impl<T: Lock> rpc::Service for LockServer<T> {
         const NAME: &'static str = "v3lockpb.Lock";
         fn call(&self, call: rpc::Call) -> rpc::Answering {
