@@ -35,11 +35,7 @@ const COUNT_INTERVAL: Duration = Duration::from_millis(400);
 pub(super) async fn run(seed: u64) -> anyhow::Result<Compared> {
     let rng = &mut SmallRng::seed_from_u64(seed);
     let has_history = seed % 4 == 1;
-    let mut limits = Limits::default();
-    if has_history {
-        limits.quota_bytes = QUOTA;
-    }
-    let cluster = Cluster::form(rng, limits).await?;
+    let cluster = Cluster::form(rng, limits(has_history)).await?;
     if seed.is_multiple_of(4) {
         reverts::run(&cluster, rng).await?;
         return Ok(Compared::default());
@@ -106,6 +102,14 @@ pub(super) async fn run(seed: u64) -> anyhow::Result<Compared> {
         renewal.check(&image)?;
     }
     Ok(compared)
+}
+
+fn limits(has_history: bool) -> Limits {
+    let mut limits = Limits::default();
+    if has_history {
+        limits.quota_bytes = QUOTA;
+    }
+    limits
 }
 
 /// Writes with a deadline that outlasts every fault, so no outcome may stay unknown.
