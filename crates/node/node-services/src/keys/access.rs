@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use mesh_identity::Role;
 use node_base::audit::AuditLog;
 use node_trust::identity::local::LocalIdentity;
@@ -24,7 +25,7 @@ use tonic::codegen::http::Response;
 use tonic::codegen::http::request::Parts;
 use tonic::metadata::MetadataMap;
 
-use super::envelope::PROBE_PATH;
+use super::envelope::{PROBE_PATH, REVISION_HEADER};
 use super::{account, body};
 use crate::permission::{self, Candidate, LocalUser, Refusal};
 
@@ -91,7 +92,14 @@ struct Claim {
 
 impl Handler for KeyAccess {
     fn handle(&self, call: Call) -> Answering {
-        Box::pin(self.clone().serve(call))
+        let revision = (call.uri().path() == PROBE_PATH)
+            .then(|| (self.server.get()).map_or(0, |it| it.store().image().revision()));
+        Box::pin(self.clone().serve(call).map(move |mut response| {
+            if let Some(revision) = revision {
+                (response.headers_mut()).insert(REVISION_HEADER, revision.into());
+            }
+            response
+        }))
     }
 }
 
@@ -112,6 +120,8 @@ impl KeyAccess {
         head.extensions.insert(OwnLeasesOnly);
         let mut blank = Call::default();
         blank.headers_mut().clone_from(&head.headers);
+        blank.uri_mut().clone_from(&head.uri);
+        blank.method_mut().clone_from(&head.method);
         let (tenant, call) = (account::name(&claim.service), Call::from_parts(head, body));
         let responding = rpc::handle_as_tenant(&tenant, &*self.store_services, call);
         let mut revoked = Box::pin(self.revocation(claim));
