@@ -1,4 +1,4 @@
-//! Deliberately planted bugs, which verify that `jepsen/` detects them.
+//! Deliberately planted bugs, which verify that `jepsen/` and the regression tests detect them.
 //!
 //! Without this crate's features, which no release enables, [`is`] is constant `false` and the
 //! compiler removes the bugs.
@@ -35,6 +35,10 @@ pub enum Bug {
     ForgottenRenewal,
     /// An applied write leaves no receipt, so a retry applies it again.
     LostReceipt,
+    /// A leader that takes no calls stays, unless it reaches a majority of other voters.
+    UnreachableLeader,
+    /// A reverted candidate adopts a later vote for itself.
+    ForgottenElection,
 }
 
 impl Bug {
@@ -78,6 +82,8 @@ impl Bug {
             Self::ReusedLogIds => "reused-log-ids",
             Self::ForgottenRenewal => "forgotten-renewal",
             Self::LostReceipt => "lost-receipt",
+            Self::UnreachableLeader => "unreachable-leader",
+            Self::ForgottenElection => "forgotten-election",
         }
     }
 }
