@@ -69,6 +69,8 @@ pub struct KeysOp {
 pub struct SparedKeys {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub keys: Vec<Bytes>,
+    #[prost(bool, tag = "2")]
+    pub keeps_current: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]

@@ -35,6 +35,8 @@ pub enum KeysOp {
         through: Moment,
         /// The keys that lose nothing.
         spared: BTreeSet<Bytes>,
+        /// Whether the versions of current values stay, for their authors and times.
+        keeps_current: bool,
     },
     /// Drops the scope with this prefix, unless it has a policy again.
     DropScope(Bytes),

@@ -63,7 +63,8 @@ impl KeyHistory {
                 prefix,
                 through,
                 spared,
-            } if can_evict => self.evict(prefix, *through, spared),
+                keeps_current,
+            } if can_evict => self.evict(prefix, *through, spared, *keeps_current),
             KeysOp::Trim { prefix, through }
             | KeysOp::Evict {
                 prefix, through, ..
@@ -120,14 +121,20 @@ impl KeyHistory {
     }
 
     /// `prefix` becomes a split, so that the rest of its policy keeps its start.
-    fn evict(&mut self, prefix: &Bytes, through: Moment, spared: &BTreeSet<Bytes>) {
+    fn evict(
+        &mut self,
+        prefix: &Bytes,
+        through: Moment,
+        spared: &BTreeSet<Bytes>,
+        keeps_current: bool,
+    ) {
         let before = self.clone();
         let (Some(owner), Some(scope)) = (before.owner_of(prefix), before.scope_of(prefix)) else {
             return;
         };
         for (key, versions) in before.range(KeyRange::prefix(prefix.clone())) {
             if before.owner_of(key) == Some(owner) && !spared.contains(key) {
-                self.trim_key(key, versions, through, false);
+                self.trim_key(key, versions, through, keeps_current);
             }
         }
         if let Err(index) = self.scopes.binary_search_by_key(&prefix, |it| &it.prefix) {
@@ -196,8 +203,13 @@ impl KeyHistory {
 }
 
 /// Each change of a key, with the bytes that an eviction through it frees.
-pub(super) fn replacements(key: &[u8], versions: &Versions) -> impl Iterator<Item = (Moment, u64)> {
-    let successors = versions.iter().skip(1).chain(versions.last());
+pub(super) fn replacements(
+    key: &[u8],
+    versions: &Versions,
+    keeps_current: bool,
+) -> impl Iterator<Item = (Moment, u64)> {
+    let last = (versions.last()).filter(|it| !keeps_current || it.content.value().is_none());
+    let successors = versions.iter().skip(1).chain(last);
     successors
         .zip(versions.iter())
         .map(move |(next, version)| (next.since, version.bytes(key)))

@@ -67,8 +67,16 @@ impl KeyHistory {
             false => BTreeSet::new(),
         };
         entries.retain(|it| !spared.contains(it.key));
-        let changes = entries.iter().map(|it| replacements(it.key, it.versions));
-        let mut changes = Vec::from_iter(changes.flatten());
+        let changes = |keeps_current| {
+            (entries.iter()).flat_map(move |it| replacements(it.key, it.versions, keeps_current))
+        };
+        // Current values stay, unless they are most of the part, as in a flood of new keys.
+        let earlier: u64 = changes(true).map(|(_, freed)| freed).sum();
+        let keeps_current = can_evict && 2 * earlier >= total(&entries);
+        if keeps_current {
+            bytes = bytes.min(earlier);
+        }
+        let mut changes = Vec::from_iter(changes(keeps_current));
         changes.sort_unstable();
         let (through, _) = changes.into_iter().find(|(_, freed)| {
             bytes = bytes.saturating_sub(*freed);
@@ -82,6 +90,7 @@ impl KeyHistory {
                     prefix,
                     through,
                     spared,
+                    keeps_current,
                 },
                 false => KeysOp::Trim { prefix, through },
             },

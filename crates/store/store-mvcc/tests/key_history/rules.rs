@@ -60,6 +60,32 @@ fn the_current_value_keeps_its_author_and_time_when_the_others_expire() {
 }
 
 #[test]
+fn the_current_values_keep_their_authors_and_times_when_the_others_are_dropped_for_space() {
+    let mut run = Run::new(&[]);
+    let keys = Vec::from_iter((10..50).map(|number| format!("a/k{number}")));
+    for key in &keys {
+        for value in ["1", "2", "3", "4"] {
+            run.apply(Command::Put(PutOp::new(key.clone(), value)), None);
+        }
+    }
+    run.step(&Step::Compact(0));
+    let current = |image: &Image| {
+        Vec::from_iter(keys.iter().map(|key| {
+            let changes = image.key_changes(&KeyRange::key(key.clone()), i64::MAX, b"", 1);
+            changes.first().map(|it| (it.at, it.author.clone()))
+        }))
+    };
+    let before = run.machine.image();
+    while run.shrink(before.key_history_bytes() * 2 / 3) {}
+    assert_eq!(current(&run.machine.image()), current(&before));
+    run.assert_truthful(&KeyRange::prefix("a/"));
+
+    // They must not keep the history from fitting its space.
+    while run.shrink(1_000) {}
+    assert!(run.machine.image().key_history_bytes() <= 1_000);
+}
+
+#[test]
 fn an_eviction_that_follows_a_downgrade_acts_as_the_trim_that_0_5_reads() {
     let through = Moment {
         revision: 9,
@@ -75,6 +101,7 @@ fn an_eviction_that_follows_a_downgrade_acts_as_the_trim_that_0_5_reads() {
             prefix: prefix.clone(),
             through,
             spared: ["a/1".into()].into(),
+            keeps_current: true,
         };
         let trimmed = after(KeysOp::Trim { prefix, through });
         assert_eq!(after(evict), trimmed);

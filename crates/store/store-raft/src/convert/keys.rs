@@ -198,10 +198,12 @@ pub(super) fn op_to_pb(op: &KeysOp) -> pb::KeysOp {
             prefix,
             through,
             spared,
+            keeps_current,
         } => pb::KeysOp {
             time_ms: through.time_ms,
             spared: Some(pb::SparedKeys {
                 keys: spared.iter().cloned().collect(),
+                keeps_current: *keeps_current,
             }),
             ..encode(Kind::Trim, prefix, vec![through.revision])
         },
@@ -230,6 +232,7 @@ pub(super) fn op_from_pb(op: pb::KeysOp) -> Result<KeysOp, ConvertError> {
                     prefix,
                     through,
                     spared: spared.keys.into_iter().collect(),
+                    keeps_current: spared.keeps_current,
                 },
             }
         }
