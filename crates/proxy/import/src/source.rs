@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use proxy_syntax::expansion::{ERROR_BYTES_MAX, ExpansionLimit};
+use proxy_syntax::expansion::{ERROR_BYTES_MAX, ExpansionLimit, LIST_IS_FULL};
 use proxy_syntax::tree::{Node, Position, Value};
 use proxy_syntax::{Diagnostic, Location, parse_trees, with_root_cause};
 
@@ -201,6 +201,9 @@ impl Source {
             };
             self.error_bytes.set(self.error_bytes.get() + error.size());
             errors.push(error);
+            if self.error_bytes.get() >= ERROR_BYTES_MAX {
+                errors.push(Diagnostic::new("", "", LIST_IS_FULL));
+            }
         }
     }
 
@@ -235,5 +238,21 @@ fn location(file: &Arc<str>, position: Position) -> Location {
         file: file.clone(),
         line: position.line,
         column: position.column,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_list_of_errors_says_so() {
+        let source = Source::parse(&[("in", "[a, b, c, d]")]).unwrap();
+        for id in 0..source.slots.len() {
+            source.reject(id, &"x".repeat(ERROR_BYTES_MAX / 2));
+        }
+        let errors = source.finish().map(drop).unwrap_err();
+        assert_eq!(errors.len(), 3);
+        assert_eq!(errors[2].to_string(), LIST_IS_FULL);
     }
 }

@@ -16,7 +16,7 @@ use std::hash::Hash;
 use std::ops::RangeInclusive;
 
 use proxy_syntax::decode::FieldError;
-use proxy_syntax::expansion::ERROR_BYTES_MAX;
+use proxy_syntax::expansion::{ERROR_BYTES_MAX, LIST_IS_FULL};
 use proxy_syntax::tree::Position;
 
 use crate::value::status::STATUSES;
@@ -185,12 +185,15 @@ impl Validator<'_> {
     /// A full report still takes the first entry of each list, which decides the verdict.
     fn record(self, list: fn(&mut Report) -> &mut Vec<FieldError>, message: impl Display) {
         let report = &mut *self.report.borrow_mut();
-        if report.bytes >= ERROR_BYTES_MAX && !list(report).is_empty() {
-            return;
-        }
+        let is_full = report.bytes >= ERROR_BYTES_MAX;
+        let text = match list(report).last().filter(|_| is_full) {
+            None => message.to_string(),
+            Some(last) if last.text == LIST_IS_FULL => return,
+            Some(_) => LIST_IS_FULL.to_owned(),
+        };
         let error = FieldError {
             path: self.path(),
-            text: message.to_string(),
+            text,
             position: Position::default(),
         };
         report.bytes += error.size();
@@ -213,4 +216,21 @@ impl Validator<'_> {
 /// Whether exactly one of several alternatives is set.
 pub(crate) fn exactly_one(alternatives: &[bool]) -> bool {
     alternatives.iter().filter(|is_set| **is_set).count() == 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_report_says_so_and_still_rejects() {
+        let report = Report::collect(|at| {
+            (0..100).for_each(|_| at.warn_if(true, "x".repeat(ERROR_BYTES_MAX / 2)));
+            (0..100).for_each(|_| at.reject("wrong"));
+        });
+        assert_eq!(report.warnings.len(), 3);
+        assert_eq!(report.warnings[2].text, LIST_IS_FULL);
+        let errors = Vec::from_iter(report.errors.iter().map(|it| &it.text));
+        assert_eq!(errors, ["wrong", LIST_IS_FULL]);
+    }
 }

@@ -16,7 +16,7 @@ use std::fmt;
 use serde::de::{DeserializeOwned, Deserializer, Expected, Visitor};
 
 use crate::diagnostic::suggest;
-use crate::expansion::ERROR_BYTES_MAX;
+use crate::expansion::{ERROR_BYTES_MAX, LIST_IS_FULL};
 use crate::tree::{Node, Position, Style, Value};
 use access::{Fields, Items};
 use error::DecodeError;
@@ -93,6 +93,13 @@ pub fn decode<T: DeserializeOwned>(
                 }
             }
         }
+    }
+    if !has_capacity(&errors) {
+        errors.push(FieldError {
+            path: String::new(),
+            text: LIST_IS_FULL.to_owned(),
+            position: node.position,
+        });
     }
     Err(errors)
 }

@@ -7,6 +7,8 @@ const BYTES_PER_INPUT_BYTE: usize = 16;
 pub const VALUE_BYTES: usize = 32;
 /// Errors quote their input. No more are collected once they have this size.
 pub const ERROR_BYTES_MAX: usize = 1 << 20;
+/// The last entry of a list of errors or warnings that has reached its limit.
+pub const LIST_IS_FULL: &str = "too many problems to list any more; fix these, and try again";
 
 /// Counts the bytes that were made from an input. Its files and documents share one limit.
 #[derive(Debug, Clone, Copy, Default)]

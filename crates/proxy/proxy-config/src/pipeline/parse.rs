@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use proxy_syntax::decode::{FieldError, Input, decode};
-use proxy_syntax::expansion::{ERROR_BYTES_MAX, ExpansionLimit};
+use proxy_syntax::expansion::{ERROR_BYTES_MAX, ExpansionLimit, LIST_IS_FULL};
 use proxy_syntax::tree::{Entry, Node, Position, Style, SyntaxError, Value};
 use proxy_syntax::{
     Diagnostic, Location, SourceMap, parse_json, parse_trees, unwrapped, with_root_cause,
@@ -119,7 +119,10 @@ impl Errors {
         }
     }
 
-    fn or<T>(self, value: T) -> Result<T, Vec<Diagnostic>> {
+    fn or<T>(mut self, value: T) -> Result<T, Vec<Diagnostic>> {
+        if self.is_full() {
+            self.list.push(Diagnostic::new("", "", LIST_IS_FULL));
+        }
         if self.list.is_empty() {
             Ok(value)
         } else {

@@ -629,7 +629,20 @@ fn limits_the_errors_per_document() {
     let found = errors(&format!(
         "kind: VirtualHost\nname: h\ndomains: [a]\nroutes:\n{routes}"
     ));
-    assert_eq!(found.len(), 64);
+    assert_eq!(found.len(), 64 + 1);
+    assert!(found[64].contains("too many problems"), "{}", found[64]);
+}
+
+#[test]
+fn says_once_that_the_errors_of_many_documents_are_not_all_listed() {
+    let is_notice = |error: &&String| error.contains("too many problems");
+    let found = errors(&"--- 1\n".repeat(10_000));
+    assert!(found.len() < 10_000);
+    assert_eq!(
+        Vec::from_iter(found.iter().filter(is_notice)),
+        [found.last().unwrap()]
+    );
+    assert_eq!(errors(&"--- 1\n".repeat(100)).iter().find(is_notice), None);
 }
 
 /// `form` with JSON resources in place of `A` and `B`.
