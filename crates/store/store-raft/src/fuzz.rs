@@ -54,11 +54,7 @@ fn call(bytes: &[u8]) {
     };
     match kind % 11 {
         0 => round_trip(bytes, wire::append_from_pb, wire::append_to_pb),
-        1 | 2 => round_trip(
-            bytes,
-            |reply| wire::append_reply_from_pb(reply, None),
-            wire::append_reply_to_pb,
-        ),
+        1 | 2 => round_trip(bytes, wire::append_reply_from_pb, wire::append_reply_to_pb),
         3 => round_trip(
             bytes,
             |request| {

@@ -5,8 +5,8 @@
 //! the next to fail, and then any majority of them must be able to elect another.
 //!
 //! Members exchange observations with their probes (`evidence`). The leader's includes its verdicts,
-//! so that all members report the same. A member without those, as under a 0.2 leader, applies the
-//! same rules (`judge`) to the observations that it has.
+//! so that all members report the same. A member without those applies the same rules (`judge`) to
+//! the observations that it has.
 
 pub(crate) mod clocks;
 pub(crate) mod evidence;

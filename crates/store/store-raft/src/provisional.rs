@@ -14,8 +14,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::types::{LeaderId, is_quorum};
 
-/// In a heartbeat, the number of the leader's mark. In its response, [`OPEN`] or [`CLOSED`]. Skein 0.4
-/// sends neither.
+/// In a heartbeat, the number of the leader's mark. In its response, [`OPEN`] or [`CLOSED`].
 const KEY: &str = "skein-provisional";
 const OPEN: &str = "open";
 const CLOSED: &str = "closed";

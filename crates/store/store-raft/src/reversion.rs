@@ -26,7 +26,6 @@ use crate::types::LogId;
 /// Starts the names of the files in which a node keeps entries that the mesh has lost.
 pub const DIVERGED_PREFIX: &str = "diverged";
 
-/// Skein 0.3 ignores this metadata.
 const NOTE_KEY: &str = "skein-sighting-bin";
 /// How often log positions are saved. A start is saved at once.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);

@@ -178,7 +178,8 @@ impl Peer {
         // After a revert, a peer can know a later vote for this node. openraft would adopt it, and
         // still win with the earlier one. The next pre-vote learns of that term instead.
         let (own, known) = (&candidate.vote.leader_id, &response.vote.leader_id);
-        if !is_pre_vote && known.node_id == own.node_id && known.term > own.term {
+        let is_forgotten = known.node_id == own.node_id && known.term > own.term;
+        if is_forgotten && !is_pre_vote && !planted::is(planted::Bug::ForgottenElection) {
             return Err(unreachable("this node has forgotten a later election"));
         }
         Ok(response)
@@ -190,7 +191,7 @@ impl Peer {
         request: AppendEntriesRequest<Types>,
     ) -> CallResult<impl Future<Output = CallResult<AppendResult<Types>>> + Send + use<>> {
         let mut client = self.control()?;
-        let (vote, previous, commit) = (request.vote, request.prev_log_id, request.leader_commit);
+        let (vote, commit) = (request.vote, request.leader_commit);
         let (target, term, sent_at) = (self.target, vote.leader_id.term, Instant::now());
         let mut request = self.request(wire::append_to_pb(request));
         let first_contact = (!self.acks.has_followed(target, term)).then(|| {
@@ -215,7 +216,7 @@ impl Peer {
                 .await?
                 .into_parts();
             links.received(target, &reply);
-            let response = wire::append_reply_from_pb(reply, previous).map_err(malformed)?;
+            let response = wire::append_reply_from_pb(reply).map_err(malformed)?;
             if matches!(response, Err(AppendError::HigherVote(_))) {
                 return Ok(response);
             }

@@ -248,13 +248,11 @@ pub(crate) fn append_reply_to_pb(response: AppendResult<Types>) -> pb::AppendEnt
     }
 }
 
-/// Up to 0.4, the reply to a heartbeat names no entry. `previous` is the one in that heartbeat.
 pub(crate) fn append_reply_from_pb(
     reply: pb::AppendEntriesReply,
-    previous: Option<LogId>,
 ) -> Result<AppendResult<Types>, WireError> {
     use pb::append_entries_reply::Result as Reply;
-    let entry = |id: Option<pb::LogId>| opt_from_pb(id.as_ref()).or(previous);
+    let entry = |id: Option<pb::LogId>| opt_from_pb(id.as_ref());
     Ok(match reply.result.ok_or(WireError::Missing("result"))? {
         Reply::Success(stored) | Reply::Partial(stored) => Ok(entry(stored.last_log_id)),
         Reply::Conflict(conflict) => Err(AppendError::Conflict {

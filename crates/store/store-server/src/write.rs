@@ -136,10 +136,6 @@ impl Writer {
         self.inner.policies.clone()
     }
 
-    pub(crate) fn versions(&self) -> &ClusterVersion {
-        &self.inner.versions
-    }
-
     /// A new cluster counts as 0.1 for a moment, until its members have agreed on a version.
     pub(crate) async fn wait_for_cluster_version(&self) {
         admission_queue::wait_for_cluster_version(&self.inner.store).await;

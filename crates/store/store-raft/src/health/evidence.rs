@@ -15,7 +15,7 @@ use crate::status::RaftStatus;
 
 /// The pause between two probes of one member, unless this node's observation changes.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The metadata that holds the sender's observation. Skein 0.2 ignores it.
+/// The metadata that holds the sender's observation.
 const OBSERVATION_KEY: &str = "skein-observation-bin";
 /// Present while the sender has stalled. The observation is public API, so it cannot gain a field.
 const STALLED_KEY: &str = "skein-stalled";
@@ -29,8 +29,6 @@ pub(crate) struct PeerEvidence {
     pub(crate) reached_at: Option<Instant>,
     /// Whether the last probe failed.
     pub(crate) is_failing: bool,
-    /// Whether it runs 0.2, which sends no observations.
-    pub(crate) is_legacy: bool,
     /// Its last observation, with the time of arrival.
     pub(crate) observed: Option<(Observation, Instant)>,
     /// Whether it had stalled at that time.
@@ -62,13 +60,13 @@ impl Evidence {
         }
     }
 
-    /// Records the observation in a probe or its response, and returns whether there is one.
-    pub(crate) fn receive(&self, metadata: &MetadataMap, now: Instant) -> bool {
+    /// Records the observation in a probe or its response.
+    pub(crate) fn receive(&self, metadata: &MetadataMap, now: Instant) {
         let encoded = metadata
             .get_bin(OBSERVATION_KEY)
             .and_then(|it| it.to_bytes().ok());
         let Some(observation) = encoded.and_then(|it| Observation::decode(it).ok()) else {
-            return false;
+            return;
         };
         let mut may_be_back = false;
         self.update(NodeId(observation.node_id), |peer| {
@@ -84,25 +82,17 @@ impl Evidence {
             if observation.follows {
                 peer.followed = Some((observation.term, now));
             }
-            (peer.observed, peer.is_legacy) = (Some((observation, now)), false);
+            peer.observed = Some((observation, now));
         });
         if may_be_back {
             // Wakes the probes, so that a restarted member counts again without delay.
             self.own.send_modify(|_| ());
         }
-        true
     }
 
     pub(crate) fn update(&self, id: NodeId, change: impl FnOnce(&mut PeerEvidence)) {
         self.peers
             .send_modify(|peers| change(peers.entry(id).or_default()));
-    }
-
-    pub(crate) fn is_legacy(&self, id: NodeId) -> bool {
-        self.peers
-            .borrow()
-            .get(&id)
-            .is_some_and(|peer| peer.is_legacy)
     }
 }
 

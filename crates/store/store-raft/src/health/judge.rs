@@ -231,12 +231,8 @@ impl Inputs<'_> {
         Some(self.voters().filter_map(problem).collect())
     }
 
-    /// Whether calls from `from` reach `to`; `None` if that is not known. A 0.2 member does not
-    /// report its calls, so only the calls to it are checked.
+    /// Whether calls from `from` reach `to`; `None` if that is not known.
     fn link(&self, own: &Observation, from: NodeId, to: NodeId) -> Option<bool> {
-        if self.peers.get(&from).is_some_and(|peer| peer.is_legacy) {
-            return Some(true);
-        }
         let observation = self.observation_of(own, from)?;
         let is_reached = observation.reached.contains(&to.0);
         (is_reached || observation.unreachable.contains(&to.0)).then_some(is_reached)

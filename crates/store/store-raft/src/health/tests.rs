@@ -65,7 +65,10 @@ fn probe(from: &Evidence, to: &Evidence, passes: bool, now: Instant) {
     for (sender, receiver) in [(from, to), (to, from)].into_iter().filter(|_| passes) {
         let mut metadata = MetadataMap::new();
         sender.attach(&mut metadata);
-        assert!(receiver.receive(&metadata, now));
+        receiver.receive(&metadata, now);
+        let own = sender.own.borrow().clone();
+        let peers = receiver.peers.borrow();
+        assert_eq!(peers[&NodeId(own.node_id)].observed, Some((own, now)));
     }
 }
 

@@ -18,9 +18,9 @@ use crate::state_machine::Raft;
 use crate::types::{LogId, VoteId};
 use crate::wire;
 
-/// Skein 0.3 ignores this metadata.
+/// In a heartbeat, a [`Sample`] of the leader's log.
 const SAMPLE_KEY: &str = "skein-commit-bin";
-/// In the response to a sample, the end of the member's log. Skein 0.4 sends none.
+/// In the response to a sample, the end of the member's log.
 const TAIL_KEY: &str = "skein-tail-bin";
 /// In a heartbeat: that tail contradicts the leader's log.
 pub(crate) const REFUTED_KEY: &str = "skein-refuted";

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::types::is_quorum;
 
-/// Metadata on the heartbeats of a leader that has lost its quorum. Skein 0.1 ignores it.
+/// Metadata on the heartbeats of a leader that has lost its quorum.
 pub(crate) const NO_QUORUM_KEY: &str = "skein-no-quorum";
 
 /// A member's latest acknowledgement.

@@ -132,7 +132,7 @@ impl Responses<'_> {
     ) -> CallResult<AppendResult<Types>> {
         let target = self.peer.target;
         self.peer.links.received(target, &reply);
-        let response = wire::append_reply_from_pb(reply, None).map_err(malformed)?;
+        let response = wire::append_reply_from_pb(reply).map_err(malformed)?;
         let follows = !matches!(response, Err(AppendError::HigherVote(_)));
         if let Some(sent_at) = sent_at.filter(|_| follows) {
             self.peer.acks.record_ack(target, self.term, sent_at);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use model::{MeshId, NodeId};
+use model::MeshId;
 use store_api::skeinpb as pb;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -25,34 +25,26 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// then fails, instead of carrying heartbeats and votes for a leader that can send no entries.
 const PADDING_BYTES: usize = 2_000;
 
-/// The members to probe, and how.
+/// The members to probe.
 #[derive(PartialEq)]
 struct Plan {
     mesh: Option<MeshId>,
     targets: Vec<Member>,
-    /// The leader, if it runs 0.2 and so sends no verdicts.
-    legacy_leader: Option<NodeId>,
 }
 
 /// Probes until its task is aborted. A member that does not respond delays no other's probes.
 pub(crate) async fn run(links: Arc<Links>, mut status: watch::Receiver<RaftStatus>) {
-    let mut evidence = links.evidence.peers.subscribe();
     loop {
-        let plan = Plan::new(&status.borrow_and_update(), &links);
+        let plan = Plan::new(&status.borrow_and_update());
         links.keep_probed(&plan.targets.iter().map(|member| member.id).collect());
         let mut probes = Vec::new();
         for member in &plan.targets {
-            probes.extend(
-                plan.mesh
-                    .map(|mesh| keep_probing(&links, mesh, member, plan.legacy_leader)),
-            );
+            probes.extend(plan.mesh.map(|mesh| keep_probing(&links, mesh, member)));
         }
         let outdated = async {
-            while Plan::new(&status.borrow_and_update(), &links) == plan {
-                tokio::select! {
-                    Ok(()) = status.changed() => {}
-                    _ = evidence.changed() => {}
-                }
+            let is_closed = status.wait_for(|it| Plan::new(it) != plan).await.is_err();
+            if is_closed {
+                std::future::pending::<()>().await;
             }
         };
         let has_targets = !probes.is_empty();
@@ -66,26 +58,24 @@ pub(crate) async fn run(links: Arc<Links>, mut status: watch::Receiver<RaftStatu
 impl Plan {
     /// Voters probe each other, and the leader and each learner probe each other. So the number of
     /// connections grows with the number of learners, not with its square.
-    fn new(status: &RaftStatus, links: &Links) -> Self {
+    fn new(status: &RaftStatus) -> Self {
         let votes = |id| status.voters.iter().any(|voter| voter.id == id);
         let leader = status.leader.as_ref().map(|leader| leader.id);
-        let legacy_leader = leader.filter(|id| links.evidence.is_legacy(*id));
         let is_target = |member: &&Member| match status.role {
             Role::Stopped => false,
             Role::Leader => true,
-            Role::Learner if legacy_leader.is_none() => leader == Some(member.id),
-            Role::Follower | Role::Candidate | Role::Learner => votes(member.id),
+            Role::Learner => leader == Some(member.id),
+            Role::Follower | Role::Candidate => votes(member.id),
         };
         let others = status.members().filter(|member| member.id != status.id);
         Self {
             mesh: status.mesh_id,
             targets: others.filter(is_target).cloned().collect(),
-            legacy_leader,
         }
     }
 }
 
-async fn keep_probing(links: &Links, mesh: MeshId, member: &Member, legacy_leader: Option<NodeId>) {
+async fn keep_probing(links: &Links, mesh: MeshId, member: &Member) {
     let (id, evidence) = (member.id, &links.evidence);
     let (mut own, metadata) = (evidence.own.subscribe(), PeerMetadata::new(mesh, id));
     loop {
@@ -95,11 +85,6 @@ async fn keep_probing(links: &Links, mesh: MeshId, member: &Member, legacy_leade
         links.probed(id, responded.then(|| started.elapsed()));
         if !responded {
             evidence.update(id, |peer| peer.is_failing = true);
-        } else if legacy_leader.is_some_and(|leader| leader != id)
-            && evidence.is_legacy(id)
-            && let Ok(Some(term)) = followed_term(links, &metadata, member).await
-        {
-            evidence.update(id, |peer| peer.followed = Some((term, Instant::now())));
         }
         sleep(PAUSE_MIN).await;
         let _ = timeout(PROBE_INTERVAL - PAUSE_MIN, own.changed()).await;
@@ -129,30 +114,9 @@ async fn probe(links: &Links, metadata: &PeerMetadata, member: &Member) -> CallR
     let headers = links.call(member.id, links.timings.call(), call).await?;
     let now = Instant::now();
     links.reversion.receive(&headers);
-    let is_legacy = !evidence.receive(&headers, now);
+    evidence.receive(&headers, now);
     evidence.update(member.id, |peer| {
-        (peer.reached_at, peer.is_failing, peer.is_legacy) = (Some(now), false, is_legacy);
+        (peer.reached_at, peer.is_failing) = (Some(now), false);
     });
     Ok(())
-}
-
-/// The term of the leader that a 0.2 member hears from. A pre-vote changes nothing, and only the
-/// follower's lease rejects one without reporting the end of the log.
-async fn followed_term(
-    links: &Links,
-    metadata: &PeerMetadata,
-    member: &Member,
-) -> CallResult<Option<u64>> {
-    let mut client = links.control(member.id, &member.peer_addr)?;
-    let request = metadata.request(pb::VoteRequest {
-        vote: Some(pb::Vote::default()),
-        ..pb::VoteRequest::default()
-    });
-    let reply = links
-        .call(member.id, links.timings.call(), client.pre_vote(request))
-        .await?;
-    let leased = reply
-        .vote
-        .filter(|vote| vote.committed && reply.last_log_id.is_none());
-    Ok(leased.map(|vote| vote.term))
 }

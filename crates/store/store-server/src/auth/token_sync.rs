@@ -1,7 +1,7 @@
 //! Spreads the last uses of auth tokens, so that a token in use on one member is valid on all.
 //!
 //! Each member fetches them from all others when it starts, and then periodically. They are soft
-//! state, which lasts as long as one member runs. A 0.4 member responds with `Unimplemented`.
+//! state, which lasts as long as one member runs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use store_raft::{RaftStatus, Store};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use crate::auth::tokens::{Nonce, Tokens, now_ms};
@@ -106,7 +106,7 @@ impl TokenSync {
             }
             Ok(Err(status)) => {
                 tracing::debug!(%status, peer_addr, "failed to fetch the uses of auth tokens");
-                status.code() == Code::Unimplemented
+                false
             }
             Err(_) => false,
         }

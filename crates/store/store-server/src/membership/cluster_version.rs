@@ -104,19 +104,6 @@ impl ClusterVersion {
         Err(too_new(command.name(), since, mesh, older))
     }
 
-    /// Like [`Self::check_command`], before `command` is forwarded to a leader that could misread
-    /// it. A leader that is new enough decides for itself, since this node may lag.
-    pub(crate) fn check_before_forwarding(&self, command: &Command) -> Result<(), Status> {
-        let leader = self.store.status().leader;
-        let Some(leader) = leader.filter(|leader| leader.id != self.store.id()) else {
-            return Ok(());
-        };
-        match self.liveness.version(leader.id) {
-            Some(version) if version >= command.since() => Ok(()),
-            _ => self.check_command(command),
-        }
-    }
-
     fn check_downgrade(&self, target: Version) -> Result<(), Status> {
         let status = self.store.status();
         let is_too_new = |member: &&Member| {

@@ -71,8 +71,6 @@ impl import_server::Import for ImportService {
         })?;
         let event = event_of(&op);
         let command = Command::Import(op);
-        // A leader of version 0.1 would take the step for a put without a key.
-        self.writer.versions().check_before_forwarding(&command)?;
         let outcome = self.writer.submit(&caller, command, deadline).await?;
         if let Some(event) = event {
             tracing::info!(revision = outcome.revision, "{event}");
