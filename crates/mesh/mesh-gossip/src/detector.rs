@@ -238,8 +238,7 @@ impl Detector {
                 let successor = ring.partition_point(|id| *id < self.local);
                 due.extend(in_turn(&ring, successor).next());
             }
-            let down = self.members(cell, false);
-            let down = Vec::from_iter(down.filter(|peer| peer.protocol >= Protocol::Pings));
+            let down = Vec::from_iter(self.members(cell, false));
             let retry = in_turn(&down, turn).next();
             outgoing.extend(retry.map(|peer| (peer.address, PingMessage::Ping(peer.id))));
         }
@@ -286,9 +285,7 @@ impl Detector {
         for (pings, id) in due.into_iter().take(PINGS_PER_TICK_MAX) {
             self.checks.entry(id).and_modify(|check| check.pings += 1);
             let target = self.peers[&id].target;
-            if target.protocol >= Protocol::Pings {
-                outgoing.push((target.address, PingMessage::Ping(id)));
-            }
+            outgoing.push((target.address, PingMessage::Ping(id)));
             if target.protocol == Protocol::Ring && pings > 0 && pings.is_multiple_of(REPEAT_TICKS)
             {
                 let helpers = helpers.entry(target.cell);

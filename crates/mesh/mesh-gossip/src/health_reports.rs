@@ -1,14 +1,14 @@
 //! Health reports as gossip keys: which to write, and which to decode again. Does no I/O.
 //!
 //! Each cluster's report is one key, written only when it changes. The reports of a live node stay
-//! fresh until it declares that they have lapsed. While a 0.2 peer is alive, a lease key is renewed
-//! for it. Version 0.1 lets each report expire, so all reports are resent before they expire there.
+//! fresh until it declares that they have lapsed. While a 0.2 agent is alive, a lease key is renewed
+//! for it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chitchat::NodeState;
-use mesh_health::{PeerReports, REPORT_FRESH, REPORT_LEASE, ReceivedReport, Report, Reports};
+use mesh_health::{PeerReports, REPORT_LEASE, ReceivedReport, Report, Reports};
 use model::NodeId;
 
 use crate::transport::ping::{Protocol, RUN_KEY};
@@ -23,9 +23,6 @@ pub(crate) const LEASE_KEY: &str = "report-lease";
 pub(crate) const LAPSED_KEY: &str = "reports-lapsed";
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(REPORT_LEASE.as_secs() / 3);
-
-/// For peers without a lease, all reports are sent again after this many renewals.
-const RESEND_RENEWALS: u64 = REPORT_FRESH.as_secs() / 3 / RENEW_INTERVAL.as_secs();
 
 /// This node's reports as they were last published.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -56,8 +53,6 @@ pub(crate) struct Writes {
 pub(crate) struct Outbox {
     written: Reports,
     renewal: u64,
-    /// The renewal at which all reports were last sent again.
-    stamp: u64,
     /// The last value of [`LEASE_KEY`].
     lease: u64,
 }
@@ -75,32 +70,9 @@ impl Outbox {
         if renew {
             self.renewal = renewal;
         }
-        let resend = oldest == Protocol::Heartbeats && renewal >= self.stamp + RESEND_RENEWALS;
-        if resend {
-            self.stamp = renewal;
-        }
-        let stamp = self.stamp;
-        let mut write = |cluster: &str, report: Option<&Report>| {
-            let text = report.map(|report| {
-                Report {
-                    stamp,
-                    ..report.clone()
-                }
-                .encode()
-            });
-            writes
-                .reports
-                .push((format!("{HEALTH_PREFIX}{cluster}"), text));
-        };
         for change in reports.changed_since(&self.written) {
-            if !resend || change.now.is_none() {
-                write(change.cluster, change.now);
-            }
-        }
-        if resend {
-            for (cluster, report) in reports.iter() {
-                write(cluster, Some(report));
-            }
+            let key = format!("{HEALTH_PREFIX}{}", change.cluster);
+            writes.reports.push((key, change.now.map(Report::encode)));
         }
         // A deletion alone raises no event on the peers.
         if renew || writes.reports.iter().any(|(_, text)| text.is_none()) {

@@ -14,7 +14,7 @@ use crate::health_reports::Inbox;
 use crate::metadata::{IDENTITY_KEY, NodeMetadata, STATE_KEY};
 use crate::peers::{Liveness, Peer, Peers, Via};
 use crate::shares::{PeerShares, SHARES_KEY};
-use crate::transport::ping::{IncarnationId, PING_KEY, Protocol, RUN_KEY};
+use crate::transport::ping::{IncarnationId, Protocol, RUN_KEY};
 
 /// The gossip key that a node sets when it leaves gracefully.
 pub(crate) const LEFT_KEY: &str = "left";
@@ -236,7 +236,7 @@ impl Incarnation {
                 CellId::SERVERS => Via::Gossip,
                 _ => Via::Cell,
             },
-            protocol: Protocol::Heartbeats,
+            protocol: Protocol::Pings,
             heartbeat: 0,
             generation: 0,
             live_since: None,
@@ -273,11 +273,7 @@ impl Incarnation {
         self.left = state.contains_key(LEFT_KEY);
         let run = state.get(RUN_KEY).and_then(|run| run.parse().ok());
         self.generation = run.unwrap_or(snapshot.id.generation_id);
-        self.protocol = match (run, state.contains_key(PING_KEY)) {
-            (Some(_), _) => Protocol::Ring,
-            (None, true) => Protocol::Pings,
-            (None, false) => Protocol::Heartbeats,
-        };
+        self.protocol = run.map_or(Protocol::Pings, |_| Protocol::Ring);
         if let Some(identity) = state.get(IDENTITY_KEY) {
             match NodeMetadata::decode(identity, state.get(STATE_KEY)) {
                 Ok(metadata) if metadata.identity.node_id == node => self.metadata = Some(metadata),

@@ -25,10 +25,6 @@ pub const REFUSED_MAX: usize = 16;
 /// Maximum number of warnings that are gossiped.
 const WARNINGS_MAX: usize = 16;
 
-/// Builds without [`NodeState::warnings`] report warnings as refused resources with these prefixes.
-/// Real resources start with their capitalized kind.
-const LEGACY_WARNING_PREFIXES: [&str; 2] = ["name ", "endpoint "];
-
 /// Maximum number of listeners that are gossiped; `listener_count` has the total.
 pub const LISTENERS_MAX: usize = 64;
 
@@ -271,30 +267,12 @@ impl NodeMetadata {
         let state: Option<NodeState> = state.map(serde_json::from_str).transpose()?;
         Ok(Self {
             identity: serde_json::from_str(identity)?,
-            state: state.unwrap_or_default().split_legacy_warnings(),
+            state: state.unwrap_or_default(),
         })
     }
 }
 
 impl NodeState {
-    /// Moves an older build's warnings out of its refused resources. Otherwise that node would
-    /// appear to be behind until it is upgraded.
-    fn split_legacy_warnings(mut self) -> Self {
-        let is_warning = |refused: &mut RefusedResource| {
-            let mut prefixes = LEGACY_WARNING_PREFIXES.iter();
-            prefixes.any(|prefix| refused.resource.starts_with(prefix))
-        };
-        let legacy = self.refused.extract_if(.., is_warning);
-        let before = self.warnings.len();
-        self.warnings.extend(legacy.map(|refused| Warning {
-            about: refused.resource,
-            fault: refused.fault,
-        }));
-        let moved = self.warnings.len() - before;
-        self.refused_count = self.refused_count.saturating_sub(moved);
-        self
-    }
-
     /// Returns a copy with truncated lists and messages, and the lists' full lengths.
     fn truncated(&self) -> Self {
         let mut state = self.clone();
@@ -395,27 +373,6 @@ pub(crate) mod tests {
         assert_eq!((read.refused_count, read.listener_count), (500, 500));
         assert_eq!(read.refused[0].fault.chars().count(), ERROR_CHARS_MAX + 1);
         assert!(!read.listeners.is_empty());
-    }
-
-    #[test]
-    fn warnings_of_older_builds_are_not_refused_resources() {
-        let identity = r#"{"node_id":"7","name":"a"}"#;
-        let read = |refused: &str, count: usize| {
-            let state = format!(r#"{{"refused":[{refused}],"refused_count":{count}}}"#);
-            NodeMetadata::decode(identity, Some(&state)).unwrap().state
-        };
-        let name = r#"{"resource":"name web.test:80","fault":"timed out"}"#;
-        let endpoint = r#"{"resource":"endpoint shop/1","fault":"no address"}"#;
-        let state = read(&format!("{name},{endpoint}"), 2);
-        assert_eq!((state.refused.len(), state.refused_count), (0, 0));
-        let warning = Warning {
-            about: "name web.test:80".into(),
-            fault: "timed out".into(),
-        };
-        assert_eq!((&state.warnings[0], state.warnings.len()), (&warning, 2));
-        let cluster = r#"{"resource":"Cluster web","fault":"bad"}"#;
-        let state = read(&format!("{cluster},{name}"), 2);
-        assert_eq!((state.refused.len(), state.refused_count), (1, 1));
     }
 
     #[test]

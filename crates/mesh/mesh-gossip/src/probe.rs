@@ -34,7 +34,6 @@ pub enum ProbeError {
 
 /// Sends probes from an ephemeral port until the node at `target` responds, for at most `timeout`.
 /// The response shows that datagrams pass in both directions, but does not authenticate the node.
-/// Version 0.1 does not respond.
 pub async fn probe(target: SocketAddr, timeout: Duration) -> Result<(), ProbeError> {
     match tokio::time::timeout(timeout, exchange(target)).await {
         Ok(outcome) => outcome.map_err(|source| ProbeError::Send { target, source }),

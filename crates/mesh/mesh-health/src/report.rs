@@ -20,7 +20,7 @@ pub const REPORT_BYTES_MAX: usize = 32 * 1024;
 /// The maximum value of [`Report::fresh_for`].
 pub const REPORT_FRESH_MAX: Duration = Duration::from_secs(3600);
 
-/// How long this node's reports stay fresh on a node that does not support leases.
+/// How long this node's reports stay fresh on a node that has not received its lease.
 pub const REPORT_FRESH: Duration = Duration::from_secs(60);
 
 /// One node's reports, for each cluster on which it has a verdict.
@@ -29,7 +29,7 @@ pub type Reports = ClusterMap<Report>;
 /// One node's verdicts on the endpoints of one cluster that it probes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Report {
-    /// Changes when the same verdicts are sent again, which restarts `fresh_for`.
+    /// Part of the format, but without meaning.
     pub stamp: u64,
     /// How long the report stays fresh after its arrival if there is no lease. Whole seconds, from
     /// 1 s to [`REPORT_FRESH_MAX`].

@@ -1,6 +1,4 @@
-//! Tests of how many reports are written and decoded, and of compatibility with version 0.1.
-
-use std::collections::BTreeMap;
+//! Tests of how many reports are written and decoded, and of how long they stay fresh.
 
 use mesh_health::Verdict;
 
@@ -89,38 +87,13 @@ fn only_changes_are_written_and_decoded_and_the_lease_keeps_the_rest_fresh() {
 fn a_node_without_reports_writes_nothing() {
     let idle = Published::new(Reports::default(), Duration::from_secs(100));
     assert_eq!(
-        Outbox::default().update(idle, Protocol::Heartbeats),
+        Outbox::default().update(idle, Protocol::Pings),
         Writes::default()
     );
 }
 
 #[test]
-fn reports_never_expire_on_a_peer_of_version_0_1() {
-    let mut path = Pipeline::new();
-    // That version decodes every key with the prefix, and dates it by its last new version.
-    let mut arrivals: BTreeMap<String, (u64, u64)> = BTreeMap::new();
-    let mut written = 0;
-    for second in (0..200).step_by(5) {
-        if second == 100 {
-            path.reports.remove("default/c2");
-        }
-        written += path.publish(second, Protocol::Heartbeats).0;
-        for (key, value) in path.state.iter_prefix("health/") {
-            let first = (value.version, second);
-            let (version, arrived) = arrivals.entry(key.to_owned()).or_insert(first);
-            let fresh_for = Report::decode(&value.value).unwrap().fresh_for;
-            assert!(second - *arrived <= fresh_for.as_secs() / 2);
-            if *version != value.version {
-                (*version, *arrived) = first;
-            }
-        }
-    }
-    assert_eq!(path.state.iter_prefix("health/").count(), CLUSTERS - 1);
-    assert!(written <= CLUSTERS * 10, "{written}");
-}
-
-#[test]
-fn reports_of_a_peer_of_version_0_1_expire_one_by_one() {
+fn reports_without_a_lease_expire_one_by_one() {
     let mut path = Pipeline::new();
     path.state = NodeState::for_test();
     path.state.set("health/default/api", "1 1 15 +10.0.0.1:80");

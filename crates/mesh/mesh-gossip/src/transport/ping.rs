@@ -16,7 +16,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use model::NodeId;
 
-/// The gossip key of a node that responds to pings. Version 0.1 would log them as undecodable.
+/// An agent of version 0.2 pings only the nodes that have this gossip key.
 pub(crate) const PING_KEY: &str = "ping";
 
 /// The gossip key of a node that knows all these messages. Its value is the generation with which
@@ -38,9 +38,7 @@ pub(crate) struct IncarnationId {
 /// The part of failure detection that a peer's version takes part in. Older versions sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Protocol {
-    /// Version 0.1 only gossips heartbeats.
-    Heartbeats,
-    /// Version 0.2 also responds to pings.
+    /// An agent of version 0.2 only gossips heartbeats and responds to pings.
     Pings,
     /// Later versions watch their successor on the ring, report suspects and forward pings.
     Ring,
