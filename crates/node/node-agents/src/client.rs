@@ -209,8 +209,6 @@ async fn next_update(
                     .copied()
                     .map(u64::from_be_bytes);
             }
-            // A 0.4 server takes the reported stamp for an entry that is gone.
-            update.deleted.retain(|key| key != STAMP_KEY);
             return Ok(Update { position, ..update });
         }
     }

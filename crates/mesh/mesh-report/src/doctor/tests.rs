@@ -188,6 +188,24 @@ fn a_pin_is_a_warning_and_other_refusals_are_failures() {
 }
 
 #[test]
+fn an_agent_of_any_older_release_is_only_a_warning() {
+    for minor in 2..Version::CURRENT.minor {
+        let found = problems(|facts| {
+            for server in &mut facts.nodes {
+                server.version = format!("{}.0", Version::CURRENT);
+            }
+            facts.nodes.push(NodeFacts {
+                name: "a1".to_owned(),
+                version: format!("0.{minor}.0"),
+                role: NodeRole::Agent,
+                ..NodeFacts::default()
+            });
+        });
+        assert_eq!(found, ["versions Warning -"]);
+    }
+}
+
+#[test]
 fn a_long_list_keeps_its_worst_problems() {
     let row = |health| CertificateRow {
         health,

@@ -19,7 +19,7 @@ use proxy_filters::shares::ShareExchange;
 use telemetry::Registry;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::cells::links::Links;
 use crate::cells::uplink::Uplink;
@@ -80,8 +80,7 @@ impl Client {
         );
     }
 
-    /// Exchanges updates with `server` until the stream ends. With a server that has no relay, it
-    /// never returns.
+    /// Exchanges updates with `server` until the stream ends.
     pub(crate) async fn exchange(&self, server: &str, session: Session) -> Result<(), Status> {
         let link = OpenLink {
             client: self,
@@ -93,13 +92,7 @@ impl Client {
             Some((uplink.next().await?, uplink))
         });
         let mut client = RelayClient::new(session).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let mut updates = match client.exchange(outgoing).await {
-            Err(status) if status.code() == Code::Unimplemented => {
-                link.update(Some(pb::Assignment::default()), None);
-                return std::future::pending().await;
-            }
-            response => response?.into_inner(),
-        };
+        let mut updates = client.exchange(outgoing).await?.into_inner();
         while let Some(mut update) = updates.message().await? {
             if update.assignment.is_some() || update.liveness.is_some() {
                 link.update(update.assignment.take(), update.liveness.take());

@@ -10,14 +10,14 @@ use futures_util::stream::{iter, unfold};
 use mesh_link::Session;
 use proxy_config::compiled::ResourceName;
 use proxy_server::UsedServices;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use crate::wire::USED_SERVICES_MAX;
 
 /// What the names of used Services can add to a request. Both parts of a name are DNS labels.
 pub(super) const NAMES_BYTES_MAX: usize = USED_SERVICES_MAX * 132;
 
-/// Subscribes to all endpoints only if the server is older, or this agent uses too many Services.
+/// Subscribes to all endpoints only if this agent uses too many Services.
 pub(super) async fn open(
     session: Session,
     request: pb::SubscribeRequest,
@@ -26,18 +26,16 @@ pub(super) async fn open(
     let mut used = used.subscribe();
     let mut first = naming(&used.borrow_and_update());
     if first.used_services.len() <= USED_SERVICES_MAX {
-        first.subscribe = Some(request.clone());
+        first.subscribe = Some(request);
         let later = unfold(used, |mut used| async move {
             used.changed().await.ok()?;
             let next = naming(&used.borrow_and_update());
             Some((next, used))
         });
-        let client = SelectiveFeedClient::new(session.clone());
+        let client = SelectiveFeedClient::new(session);
         let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
-        match client.follow(iter([first]).chain(later)).await {
-            Err(status) if status.code() == Code::Unimplemented => {}
-            response => return Ok(response?.into_inner()),
-        }
+        let requests = iter([first]).chain(later);
+        return Ok(client.follow(requests).await?.into_inner());
     }
     let mut client = FeedClient::new(session).max_decoding_message_size(MESSAGE_BYTES_MAX);
     Ok(client.subscribe(request).await?.into_inner())

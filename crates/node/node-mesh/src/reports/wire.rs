@@ -27,8 +27,6 @@ pub(super) enum FetchError {
     Down,
     #[error("has stopped")]
     Left,
-    #[error("runs a version without reports")]
-    Unsupported,
     #[error("is an agent that is not connected to this server")]
     NotAttached,
     #[error("reports only to servers; use a server")]
@@ -45,9 +43,6 @@ pub(super) enum FetchError {
 
 impl From<Status> for FetchError {
     fn from(status: Status) -> Self {
-        if status.code() == tonic::Code::Unimplemented {
-            return Self::Unsupported;
-        }
         // The outer layers of a transport error only read "transport error".
         let cause = std::iter::successors(status.source(), |&error| error.source()).last();
         Self::Call(cause.map_or_else(|| status.message().to_owned(), ToString::to_string))

@@ -16,7 +16,7 @@ use node_trust::identity::local::LocalIdentity;
 use proxy_config::compiled::ResourceName;
 use service_settings::permit::has_failed;
 use tokio::time::{Instant, sleep};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::local::LocalSettings;
 use crate::catalog::Catalog;
@@ -192,10 +192,6 @@ async fn coordinate(
     session: Session,
     request: CoordinateRequest,
 ) -> Result<CoordinateResponse, Status> {
-    match RestartsClient::new(session).coordinate(request).await {
-        Ok(response) => Ok(response.into_inner()),
-        // While a server runs release 0.2, the mesh has no Settings.
-        Err(status) if status.code() == Code::Unimplemented => Ok(CoordinateResponse::default()),
-        Err(status) => Err(status),
-    }
+    let response = RestartsClient::new(session).coordinate(request).await?;
+    Ok(response.into_inner())
 }
