@@ -139,6 +139,8 @@ fn a_service_uses_its_keys_over_http_and_a_web_page_cannot() {
 
     keys.get_unless("/?wait=10m", &all);
     mesh.apply("{kind: Service, name: shop}");
+    mesh.skein(&["put", &format!("{PREFIX}/password"), "new"])
+        .ok();
     assert!(keys.expect(403).body.contains("keys: true"));
     keys.put("/db/host", "db2").expect(403);
 }

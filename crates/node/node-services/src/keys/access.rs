@@ -2,7 +2,9 @@
 //! runs as the service's etcd user.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::sync::{Arc, OnceLock};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -126,8 +128,9 @@ impl KeyAccess {
         let responding = rpc::handle_as_tenant(&tenant, &*self.store_services, call);
         let mut revoked = Box::pin(self.revocation(claim));
         tokio::select! {
-            response = responding => body::until(response, revoked),
+            biased;
             status = &mut revoked => rejection(&blank, status),
+            response = responding => body::until(response, revoked),
         }
     }
 
@@ -219,14 +222,16 @@ impl KeyAccess {
         }
     }
 
-    /// Resolves once the claim no longer holds.
+    /// Resolves once the claim no longer holds. Every poll checks it, and precedes the poll of the
+    /// response, so a waiting call gets no value that was written after the revocation.
     async fn revocation(self, claim: Claim) -> Status {
-        loop {
-            tokio::time::sleep(RECHECK_INTERVAL).await;
-            if let Err(status) = self.check(&claim, &claim.server.store().image()) {
-                return status;
-            }
-        }
+        let mut rechecks = tokio::time::interval(RECHECK_INTERVAL);
+        poll_fn(|context| {
+            while rechecks.poll_tick(context).is_ready() {}
+            let checked = self.check(&claim, &claim.server.store().image());
+            checked.err().map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
     }
 }
 
