@@ -22,7 +22,7 @@ pub enum Shape<'a, N> {
     /// A scalar in quotes, which is always a string.
     Quoted(&'a str),
     /// A scalar without quotes. In JSON it is a string, unless it is written like a JSON number,
-    /// `true`, `false` or `null`.
+    /// or like a boolean or null of YAML 1.2.
     Plain(&'a str),
     /// The items of a list.
     List(Vec<N>),
@@ -100,8 +100,9 @@ fn write_json<'a, N: Source<'a>>(
 ) -> Result<(), &'static str> {
     let mut separator = "";
     match shape {
-        Shape::Missing => out.push_str("null"),
-        Shape::Plain(text @ ("true" | "false" | "null")) => out.push_str(text),
+        Shape::Missing | Shape::Plain("null" | "Null" | "NULL") => out.push_str("null"),
+        Shape::Plain("true" | "True" | "TRUE") => out.push_str("true"),
+        Shape::Plain("false" | "False" | "FALSE") => out.push_str("false"),
         Shape::Plain(text) if text.parse::<Number>().is_ok() => out.push_str(text),
         Shape::Plain(text) | Shape::Quoted(text) => write_string(out, text),
         Shape::List(items) => {

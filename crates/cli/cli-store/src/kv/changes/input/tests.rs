@@ -48,9 +48,9 @@ fn values_arrive_as_they_were_typed() {
 
 #[test]
 fn lists_are_json_and_with_the_option_so_is_every_value() {
-    let list = "a: [x, 80, '80', 1.10, 007, no, true, ~, {b: []}]";
+    let list = "a: [x, 80, '80', 1.10, 007, no, true, FALSE, 'True', Null, ~, {b: []}]";
     for encoding in [Encoding::Text, Encoding::Json] {
-        let expected = r#"["x",80,"80",1.10,"007","no",true,null,{"b":[]}]"#;
+        let expected = r#"["x",80,"80",1.10,"007","no",true,false,"True",null,null,{"b":[]}]"#;
         assert_eq!(parse_as(list, encoding).unwrap()[&b"p/a"[..]], expected);
     }
     let values = parse_as("a: 4\nb: '4'\nc: {d: db1, e: {}}\nf: null", Encoding::Json).unwrap();
