@@ -1,5 +1,7 @@
 //! The history of applications' keys, their policies, and `skein kv restore`, `apply` and `erase`.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use serde_json::{Value, json};
 use store_api::etcdserverpb::CompactionRequest;
 use store_client::{Client, ClientOptions};
@@ -129,6 +131,8 @@ fn changes_are_previewed_checked_and_undone() {
     refused_previews(&mesh);
     a_lock_in_a_full_prefix(&mesh);
     a_busy_key(&mesh);
+    a_key_that_keeps_changing(&mesh);
+    a_value_beside_keys_below_it(&mesh);
     a_prefix_without_its_slash(&mesh);
     messages(&mesh);
     the_largest_change(&mesh);
@@ -330,6 +334,52 @@ fn a_busy_key(mesh: &Mesh) {
     let (_, command) = text.split_once("to undo: skein ").expect("a command");
     skein(&words(&format!("{command} --yes"))).ok();
     assert_eq!(stored(mesh, "busy/"), "run=3");
+}
+
+fn a_key_that_keeps_changing(mesh: &Mesh) {
+    write(mesh, "put beat/time 0");
+    let good = write(mesh, "put beat/db good");
+    let endpoints = mesh.endpoints();
+    let is_done = AtomicBool::new(false);
+    let keep_writing = async || {
+        let client = Client::new([endpoints.clone()], ClientOptions::default()).unwrap();
+        for time in (1..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+            let _ = client.keys().put("beat/time", time.to_string()).await;
+        }
+    };
+    let restore = format!("kv restore beat/ --to {good} --yes --skip-missing -o json");
+    let restores = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            tokio::runtime::Runtime::new()
+                .unwrap()
+                .block_on(keep_writing())
+        });
+        let restores = [(); 5].map(|()| {
+            run(mesh, "put beat/db bad");
+            (run(mesh, &restore), run(mesh, "get beat/db"))
+        });
+        is_done.store(true, Ordering::Relaxed);
+        restores
+    });
+    for (restored, value) in restores {
+        let report = restored.ok().json();
+        assert_eq!(
+            report["updated"],
+            report["changes"].as_array().unwrap().len()
+        );
+        let busy = report["busy"].as_array().unwrap();
+        assert!(busy.iter().all(|it| it["key"] == "beat/time"), "{report}");
+        assert!(value.ok().stdout.contains("good"));
+    }
+}
+
+fn a_value_beside_keys_below_it(mesh: &Mesh) {
+    let kv = |line: &str, input: &str| pipe(mesh, &format!("kv {line} -f - --prefix doc/"), input);
+    assert_eq!(kv("apply", "{a: 1, ab: {c: 2}}").ok().stderr, "");
+    assert_stderr(kv("diff", "a: {en: hi}"), 0, "`doc/a` has both");
+    assert_stderr(kv("diff", "ab: 1"), 0, "`doc/ab` has both");
+    assert_stderr(kv("diff", "{x: 1, x/y: 2}"), 0, "`doc/x` has both");
+    assert_eq!(kv("diff --prune", "a: {en: hi}").ok().stderr, "");
 }
 
 fn a_prefix_without_its_slash(mesh: &Mesh) {

@@ -1,6 +1,7 @@
 //! The commands that show, make and undo changes to applications' keys.
 
 pub(super) mod apply;
+mod busy_keys;
 mod difference;
 pub(super) mod erase;
 pub(super) mod history;

@@ -123,8 +123,12 @@ impl Source {
                  `skein del --prefix`",
             ));
         }
+        // An empty value may stand for a folder.
+        let given = input.values.iter().filter(|(_, value)| !value.is_empty());
+        let given = BTreeSet::from_iter(given.map(|(key, _)| key.clone()));
         let (mut plan, revision) =
             Plan::compare(store, selection, input.values, self.prune).await?;
+        plan.warning = clash(&given, plan.extra_keys());
         if let Some(key) = input.hidden_keys.iter().find(|key| plan.deletes_at(key)) {
             let problem = format!(
                 "--prune would delete `{}`, whose file is hidden and so is not read; use a YAML map instead",
@@ -158,6 +162,23 @@ impl Source {
         }
         Ok(Selection { key, prefix: true })
     }
+}
+
+/// A warning if a key of the input ends up with both a value and keys below it, or below such a key.
+fn clash<'a>(given: &BTreeSet<Bytes>, extra: impl Iterator<Item = &'a Bytes>) -> Option<String> {
+    let extra = BTreeSet::from_iter(extra.cloned());
+    let has_keys_below = |key: &Bytes, keys: &BTreeSet<Bytes>| {
+        let folder = Bytes::from([key, &b"/"[..]].concat());
+        let next = keys.range(folder.clone()..).next();
+        next.is_some_and(|it| it.starts_with(&folder))
+    };
+    let key = (given.iter().find(|key| has_keys_below(key, &extra)))
+        .or_else(|| given.union(&extra).find(|key| has_keys_below(key, given)))?;
+    Some(format!(
+        "`{}` has both a value and keys below it, so programs cannot read the prefix as one \
+         document; keep only one of them, as with --prune",
+        escape::line(key)
+    ))
 }
 
 /// Fails unless the history proves that `selection` has not changed after `revision`.

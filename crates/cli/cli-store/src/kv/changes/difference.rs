@@ -36,7 +36,7 @@ impl Serialize for Key {
 pub(super) struct Difference {
     pub(super) action: Action,
     #[serde(flatten)]
-    key: Key,
+    pub(super) key: Key,
     #[serde(serialize_with = "serialize_content")]
     before: Content,
     #[serde(serialize_with = "serialize_content")]

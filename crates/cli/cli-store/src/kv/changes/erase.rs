@@ -111,7 +111,7 @@ impl Report for EraseReport {
                  history of keys without a KeyPolicy"
             )?;
         }
-        writeln!(out, "{CURRENT_VALUE}")?;
+        writeln!(out, "the current value, if there is one, stays")?;
         writeln!(
             out,
             "copies remain on disks and in backups, so change a leaked secret"

@@ -1,7 +1,7 @@
 //! The writes of `kv apply`, `kv diff` and `kv restore`: planned, previewed, and then committed in
 //! one revision on the condition that the preview still holds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use store_api::keyspb::{CommitRequest, Content, PlanRestoreResponse, Selection, 
 use store_api::mvccpb::KeyValue;
 use store_client::Client;
 
+use super::busy_keys::commit_unchanged;
 use super::difference::{Action, Difference, Key, content};
 use super::interaction::approve;
 use super::message::unrecorded;
@@ -44,6 +45,9 @@ pub(super) struct Plan {
     pub(super) unchanged: Option<Unchanged>,
     /// For the history; may be empty.
     pub(super) message: String,
+    pub(super) warning: Option<String>,
+    /// Whether keys that change after the preview are left alone, instead of failing the commit.
+    pub(super) skips_changed: bool,
     pub(super) report: PlanReport,
     /// Each write, and what its key holds now.
     writes: Vec<(Write, Content)>,
@@ -129,6 +133,11 @@ impl Plan {
         !self.writes.is_empty()
     }
 
+    /// The stored keys that the input lacks, and that stay.
+    pub(super) fn extra_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.report.extra.iter().map(|key| &key.0)
+    }
+
     /// Whether it deletes `path`, or a key in that directory.
     pub(super) fn deletes_at(&self, path: &[u8]) -> bool {
         self.writes.iter().any(|(write, _)| {
@@ -150,13 +159,12 @@ impl Plan {
         };
         for (write, current) in self.writes {
             let change = Difference::new(write.key.clone(), current, content(write.value.clone()));
-            match change.action {
-                Action::Create => report.created += 1,
-                Action::Update | Action::Put => report.updated += 1,
-                Action::Delete => report.deleted += 1,
-            }
             report.changes.push(change);
             request.writes.push(write);
+        }
+        report.count_changes();
+        if let Some(warning) = &self.warning {
+            output.note(&format!("warning: {warning}"));
         }
         if self.undo_bytes > BYTES_MAX {
             output.note(
@@ -173,9 +181,12 @@ impl Plan {
                 approve(&report, session, "Write these changes?").await?;
                 report.was_previewed = true;
             }
-            let written = keys::commit(store, &request, &self.message)
-                .await
-                .map_err(|error| report.with_remedy(error))?;
+            let written = match self.skips_changed {
+                true => commit_unchanged(store, &self.selection, &mut request, &self.message).await,
+                false => keys::commit(store, &request, &self.message).await,
+            };
+            let written = written.map_err(|error| report.with_remedy(error))?;
+            report.keep_only(&request.writes);
             report.revision = Some(written.revision);
             let flags = format!(" --to {}{}", written.revision - 1, session.mesh().flags);
             report.undo = Some(restore_command(&self.selection, &flags));
@@ -256,6 +267,8 @@ pub(super) struct PlanReport {
     extra: Vec<Key>,
     /// Keys that are not written, because they have a lease.
     leased: Vec<Key>,
+    /// Keys that are not written, because they changed after the preview.
+    busy: Vec<Key>,
     pub(super) hidden_files: Vec<String>,
     /// Whether every policy was checked, by the preview or by the write.
     policies_checked: bool,
@@ -271,6 +284,25 @@ pub(super) struct PlanReport {
 }
 
 impl PlanReport {
+    fn count_changes(&mut self) {
+        (self.created, self.updated, self.deleted) = (0, 0, 0);
+        for change in &self.changes {
+            match change.action {
+                Action::Create => self.created += 1,
+                Action::Update | Action::Put => self.updated += 1,
+                Action::Delete => self.deleted += 1,
+            }
+        }
+    }
+
+    /// Lists the changes that are not among `writes` as busy.
+    fn keep_only(&mut self, writes: &[Write]) {
+        let written = BTreeSet::from_iter(writes.iter().map(|write| &write.key));
+        let skipped = (self.changes).extract_if(.., |change| !written.contains(&change.key.0));
+        self.busy = skipped.map(|change| change.key).collect();
+        self.count_changes();
+    }
+
     /// Runs the checks of the commit. If they refuse it, shows the changes and fails.
     async fn check(
         &mut self,
@@ -300,6 +332,9 @@ impl PlanReport {
     fn with_remedy(&self, mut error: CommandError) -> CommandError {
         if self.restored_revision.is_some() && error.message.starts_with("KeyPolicy/") {
             error.message += "; to restore anyway, first relax the policy, but keep its `history`";
+        } else if self.restored_revision.is_some() && error.kind == ErrorKind::Refused {
+            error.message +=
+                "; if other programs keep writing keys, --skip-missing leaves those alone";
         }
         error
     }
@@ -326,6 +361,10 @@ impl StyledReport for PlanReport {
     fn text(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         if !self.was_previewed {
             self.write_keys(out)?;
+        }
+        for key in &self.busy {
+            let key = escape::line(&key.0);
+            writeln!(out, "skip {key} (it changed after the preview)")?;
         }
         let (created, updated, deleted) = (self.created, self.updated, self.deleted);
         if let (Some(revision), Some(undo)) = (self.revision, &self.undo) {

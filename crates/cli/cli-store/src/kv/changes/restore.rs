@@ -28,8 +28,8 @@ Examples:
   skein kv restore shop/ --from nightly.skein --yes
 
 Keys that were created since are deleted, and keys with a lease are left alone. If a key changes
-after the preview, or the history lacks one and --skip-missing is not given, nothing is written and
-the exit code is 3.")]
+after the preview, or the history lacks one, nothing is written and the exit code is 3, unless you
+pass --skip-missing.")]
 pub struct Restore {
     #[command(flatten)]
     keys: KeyOrPrefix,
@@ -40,8 +40,9 @@ pub struct Restore {
     /// Restore the state in this backup, from `skein snapshot save` or --snapshot-dir
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
-    /// Leave alone the keys that the history lacks, list them, and restore the others
-    #[arg(long, conflicts_with = "from")]
+    /// Leave alone the keys that the history lacks or that change after the preview, list them,
+    /// and restore the others
+    #[arg(long)]
     skip_missing: bool,
     #[command(flatten)]
     message: MessageFlag,
@@ -66,6 +67,7 @@ impl MeshCommand for Restore {
             self.plan_from_history(session, selection).await?
         };
         plan.message = self.message.text;
+        plan.skips_changed = self.skip_missing;
         let mode = match (self.dry_run, self.yes) {
             (true, _) => Mode::DryRun,
             (false, true) => Mode::Write,
