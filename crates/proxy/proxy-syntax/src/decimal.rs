@@ -56,7 +56,7 @@ impl Decimal {
         if self.exponent < divisor.exponent {
             let power = 10u128.checked_pow(shift);
             let digits = power.and_then(|it| it.checked_mul(divisor.digits));
-            return digits.map_or(self.is_zero(), |it| self.digits.is_multiple_of(it));
+            return digits.map_or_else(|| self.is_zero(), |it| self.digits.is_multiple_of(it));
         }
         // Each further power of ten cancels a 2 and a 5 of the divisor.
         let mut digits = divisor.digits;

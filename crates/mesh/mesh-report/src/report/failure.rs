@@ -108,7 +108,7 @@ impl Failure {
     /// [`Self::filter_resource`], which is also empty without a virtual host: only the filters of
     /// the listener, to which such a failure belongs, can have run.
     pub(crate) fn known_filter_resource(&self) -> Option<&str> {
-        (self.filter_resource.as_deref()).or(self.flow.host.is_none().then_some(""))
+        (self.filter_resource.as_deref()).or_else(|| self.flow.host.is_none().then_some(""))
     }
 
     fn contains(&self, search: &Search) -> bool {

@@ -158,7 +158,7 @@ fn multiple_of_holds_wherever_it_stands() {
             json!("text"),
             false,
         ),
-        (json!({"const": cents}), cents.clone(), true),
+        (json!({"const": cents}), cents, true),
         (json!({"multipleOf": 0.5}), json!(1e308), true),
         (
             json!({"multipleOf": 2}),

@@ -160,7 +160,7 @@ impl Image {
         match moments().filter(|it| it.time_ms > time_ms).min() {
             Some(next) if next.revision < last.revision => Err(RestoreError::AmbiguousTime),
             _ if last.time_ms == time_ms => Ok(last.revision..=last.revision),
-            next => Ok(last.revision..=next.map_or(self.revision(), |it| it.revision - 1)),
+            next => Ok(last.revision..=next.map_or_else(|| self.revision(), |it| it.revision - 1)),
         }
     }
 

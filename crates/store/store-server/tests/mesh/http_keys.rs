@@ -19,7 +19,7 @@ use crate::harness::{self, Mesh};
 
 #[test]
 fn a_key_is_written_and_read_on_any_node() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let (one, other) = (mesh.node(0), mesh.node(1));
         let written = put(one, "shop/page", "", "<html>").await.expect(204);
@@ -59,7 +59,7 @@ fn a_key_is_written_and_read_on_any_node() {
 
 #[test]
 fn a_condition_notices_every_write() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let node = mesh.node(mesh.follower().await);
         let missing = get(node, "k", "").await;
@@ -88,8 +88,8 @@ fn a_condition_notices_every_write() {
 
 #[test]
 fn a_tag_differs_between_histories_that_share_a_revision() {
-    let tags_of = |value| {
-        store_sim::run(1, async {
+    let tags_of = |seed, value| {
+        store_sim::run(seed, async {
             let mesh = Mesh::form(1).await;
             let key = put(mesh.node(0), "a/k", "", value).await;
             let prefix = get(mesh.node(0), "a/", "").await;
@@ -97,13 +97,15 @@ fn a_tag_differs_between_histories_that_share_a_revision() {
             (revision, key.tag().to_owned(), prefix.tag().to_owned())
         })
     };
-    let ((revision, key, prefix), other) = (tags_of("1"), tags_of("2"));
-    assert!(revision == other.0 && key != other.1 && prefix != other.2);
+    store_sim::with_seed(|seed| {
+        let ((revision, key, prefix), other) = (tags_of(seed, "1"), tags_of(seed, "2"));
+        assert!(revision == other.0 && key != other.1 && prefix != other.2);
+    });
 }
 
 #[test]
 fn a_repeated_write_id_gets_the_first_response() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let node = mesh.node(0);
         let position = until("write ids", async || node.store.write_position()).await;
@@ -136,7 +138,7 @@ fn a_repeated_write_id_gets_the_first_response() {
 
 #[test]
 fn a_mistaken_request_changes_nothing() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         put(node, "a/k", "", "1").await.expect(204);
@@ -178,7 +180,7 @@ fn a_mistaken_request_changes_nothing() {
 
 #[test]
 fn a_prefix_is_a_document_without_its_locks() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         put(node, "shop/db/host", "", "db1").await;
@@ -248,8 +250,8 @@ fn random_map(rng: &mut impl Rng, depth: u32) -> Map<String, Value> {
 enum Node {
     Quoted(String),
     Plain(String),
-    List(Vec<Node>),
-    Map(Vec<(String, Node)>),
+    List(Vec<Self>),
+    Map(Vec<(String, Self)>),
 }
 
 impl From<&Value> for Node {
@@ -278,7 +280,7 @@ impl<'a> Source<'a> for &'a Node {
 
 #[test]
 fn random_documents_come_back_unchanged() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         for seed in 0..40 {
             let document = Value::from(random_map(&mut SmallRng::seed_from_u64(seed), 3));

@@ -44,7 +44,7 @@ pub fn key_error(status: &Status) -> Response<Body> {
     let own = status.message().rsplit_once("; ");
     let (error, remedy) = own
         .filter(|_| http != StatusCode::UNAUTHORIZED)
-        .unwrap_or((status.message(), remedy_for(http)));
+        .unwrap_or_else(|| (status.message(), remedy_for(http)));
     let body = json!({ "error": error, "remedy": remedy });
     let mut response = json_response(http, format!("{body}\n"));
     let headers = response.headers_mut();

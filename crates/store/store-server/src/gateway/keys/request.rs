@@ -115,7 +115,7 @@ impl KeyRequest {
             _ if is_prefix(&key) => return Err(error::refuse(Refusal::WriteToPrefix)),
             Method::PUT | Method::DELETE if head.uri.query().is_some() => {
                 return Err(invalid(
-                    "a write takes no parameters; write a `?` in a key as %3F",
+                    "a write takes no parameters, and stores its body as it is; remove the query",
                 ));
             }
             Method::PUT | Method::DELETE => Action::Write(WriteAction {
