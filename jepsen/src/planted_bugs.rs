@@ -31,7 +31,10 @@ const fn scenario(bug: Bug) -> (&'static str, &'static str) {
         // A write with an id takes effect once even if its entry is applied again. Only `counter`
         // sends writes without one.
         Bug::AppliedTwice | Bug::LostReceipt => ("kill", "counter"),
-        Bug::ReusedLogIds | Bug::ForgottenRenewal => {
+        Bug::ReusedLogIds
+        | Bug::ForgottenRenewal
+        | Bug::UnreachableLeader
+        | Bug::ForgottenElection => {
             panic!("only the simulation has the faults for this bug")
         }
     }
