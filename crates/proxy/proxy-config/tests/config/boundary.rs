@@ -237,6 +237,20 @@ fn a_route_keeps_skipping_a_filter_but_the_exception_cannot_grow() {
 }
 
 #[test]
+fn a_route_cannot_move_to_a_listener_whose_filter_it_would_skip() {
+    let listener = "{kind: Listener, name: edge, nodes: [edge], bind: ':70', protocol: http, \
+                    filters: [{name: vpn, authorize: {allow: [{client_ips: [10.0.0.0/8]}]}}]}";
+    let host = document(
+        "VirtualHost, nodes: [other], domains: [blog.test], filters: [{name: vpn, grpc_web: {}}], \
+         routes: [{to: pay/open, skip_filters: [vpn]}]",
+    );
+    let before = with(&mesh(), listener);
+    assert_eq!(errors(&before, &host), [""; 0]);
+    let moved = errors(&with(&before, &host), &host.replace("[other]", "[edge]"));
+    assert!(moved[0].contains("skips a filter of Listener/edge"));
+}
+
+#[test]
 fn a_withdrawal_fails_only_the_uses_of_that_namespace() {
     let cluster = "{kind: Cluster, namespace: pay, name: open, endpoints: ['10.0.0.9:80']}";
     let service = "{kind: Service, namespace: pay, name: open}";

@@ -154,8 +154,8 @@ impl<'a> Boundary<'a> {
         verdict: &mut Verdict<'_>,
     ) {
         let (host, set) = (verdict.resource, self.config.resources());
-        let is_internal = set.has_services() && is_service_host(host);
-        if is_internal || spec.routes.iter().all(|it| it.skip_filters.is_empty()) {
+        let is_internal = |it: &Resource| set.has_services() && is_service_host(it);
+        if is_internal(host) || spec.routes.iter().all(|it| it.skip_filters.is_empty()) {
             return;
         }
         let (mut own, mut foreign) = (skippable(&spec.filters), Vec::new());
@@ -169,6 +169,9 @@ impl<'a> Boundary<'a> {
                 _ => {}
             }
         }
+        // A version that these listeners did not serve has not skipped their filters.
+        let previous = previous
+            .filter(|old| !is_internal(old) && foreign.iter().all(|it| set.may_serve(it.0, old)));
         let old_routes = match previous.map(|it| &it.spec) {
             Some(Spec::VirtualHost(old))
                 if old.listeners == spec.listeners
