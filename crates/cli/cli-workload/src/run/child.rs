@@ -187,12 +187,13 @@ impl Child {
 impl Reloadable for Child {
     fn handles(&self, signal: Signal) -> bool {
         let survives = |it| signals::is_caught(it, signal) || signals::is_ignored(it, signal);
-        let programs = wrapper::programs(self.pid, signal);
+        let programs = wrapper::reloadable(self.pid, signal);
         programs.into_iter().any(survives)
     }
 
     fn signal(&self, signal: Signal) -> io::Result<()> {
-        let mut targets = wrapper::handlers(self.pid, signal);
+        let mut targets = wrapper::reloadable(self.pid, signal);
+        targets.retain(|it| signals::is_caught(*it, signal));
         if targets.is_empty() {
             // A program that calls `sigwait` has no handler.
             targets = wrapper::programs(self.pid, signal);

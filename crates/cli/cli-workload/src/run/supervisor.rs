@@ -20,7 +20,7 @@ use super::processes::{self, Processes};
 use super::progress::Progress;
 use super::release::Releases;
 use super::session::Event;
-use super::settings::Follower;
+use super::settings::{Follower, Reloadable};
 use super::signals::{Received, Signals};
 
 /// `timeout` delivers one signal twice, to the process and to its group. A repetition within this
@@ -431,7 +431,15 @@ impl<'a> Supervisor<'a> {
 
     fn forward(&mut self, received: Received) {
         self.forwarded = Some(received.signal);
-        if self.status.is_none()
+        let is_reload = match received.signal {
+            _ if received.is_from_terminal || self.status.is_some() => false,
+            // A hang-up must end a one-off script.
+            Signal::SIGHUP => self.run.is_instance(),
+            signal => matches!(signal, Signal::SIGUSR1 | Signal::SIGUSR2 | Signal::SIGWINCH),
+        };
+        if is_reload && self.child.handles(received.signal) {
+            let _ = self.child.signal(received.signal);
+        } else if self.status.is_none()
             && let Some(group) = self.child.forward(received)
             && received.signal == Signal::SIGINT
         {

@@ -209,19 +209,28 @@ fn a_reload_signal_goes_to_the_program_behind_scripts_unless_one_traps_it() {
         on_change: OnChange::Signal("USR1".into()),
         ..settings("a", file)
     };
-    let trapping = r#"trap 'echo script' USR1; exec 3<&0; sh -c "$0" <&3 &
+    let (app, wrapper) = (node.dir.path().join("app"), node.dir.path().join("wrapper"));
+    fs::write(&app, APP).unwrap();
+    let trapping = r#"trap 'echo script' USR1; exec 3<&0; sh "$1" <&3 &
         until wait; do :; done"#;
+    // With such a trap, bash catches every fatal signal.
+    let both = format!("trap true EXIT; {trapping}");
     for shell in ["sh", "bash"] {
         for (script, expected) in [
-            (r#"(sh -c "$0"; true) | cat; true"#, "usr1 a 2"),
+            (r#"trap true EXIT; sh "$1"; true"#, "usr1 a 2"),
+            (&both, "script"),
+            (r#"(sh "$1"; true) | cat; true"#, "usr1 a 2"),
             (trapping, "script"),
         ] {
-            let command = [shell, "-c", script, APP];
+            fs::write(&wrapper, script).unwrap();
+            let command = [shell, wrapper.to_str().unwrap(), app.to_str().unwrap()];
             let mut run = node.spawn(&["--follow-settings"], &command, Stdio::piped());
             let mut session = node.accept_with(with("1"));
             let [worker, _] = run.starts_with("a 1");
             session.send(&NodeMessage::Settings(with("2")));
             assert_eq!(run.line().unwrap(), expected, "{shell}");
+            run.signal(Signal::USR1);
+            assert_eq!(run.line().unwrap(), expected, "forwarded to {shell}");
             assert!(Path::new(&worker).exists());
             run.signal(Signal::TERM);
             assert_eq!(run.line(), None);
