@@ -46,7 +46,8 @@ const OWN: &str = "
 - {kind: Service, name: client}
 ";
 
-const COMMANDS: [&str; 25] = [
+const COMMANDS: [&str; 26] = [
+    "status",
     "errors --limit 1000",
     "errors --status 5xx --virtual-host shop/site",
     "errors own-id",
@@ -138,6 +139,7 @@ fn the_team_finds_its_faults(mesh: &Mesh) {
             "to obtain a certificate failed",
         ),
         ("top --by host", "shop/site"),
+        ("status", "an error in another namespace"),
         ("cert list", "failing"),
         ("doctor", "Cluster/shop/web: its only endpoint is down"),
         ("doctor", "managed shop.test is failing"),
@@ -167,6 +169,7 @@ fn an_administrator_sees_the_marker(mesh: &Mesh) {
         "events --kind certificate",
         "events --kind config --search failed",
         "top",
+        "status",
         "cert list",
         "cert list --services",
         "doctor",

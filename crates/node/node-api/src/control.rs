@@ -11,6 +11,7 @@ mod not_judged;
 mod plan;
 mod precondition;
 mod proposals;
+mod team_status;
 mod verdict;
 mod warnings;
 mod writer;

@@ -311,6 +311,10 @@ impl Ports {
             views: pages.views.clone(),
             server: server.clone(),
         };
+        let mesh = MeshService {
+            users: Some(server.clone()),
+            ..self.api.mesh_service.clone()
+        };
         server.register(&mut pages.registry());
         pages.views.count_store_calls(server.calls());
         let metrics: MetricsText = Arc::new(move || pages.metrics());
@@ -326,7 +330,7 @@ impl Ports {
             .with(RecoveryServer::new(keys))
             .with(AdoptionServer::new(adoption))
             .with(ViewsServer::new(views).with_limits(CONTROL_MESSAGES))
-            .with(self.api.mesh_server());
+            .with(MeshServer::new(mesh).with_limits(CONTROL_MESSAGES));
         self.client.open(server.client_services(metrics, control));
         // The store opens only once.
         let _ = self.server.set(server.clone());

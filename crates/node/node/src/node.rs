@@ -302,6 +302,7 @@ impl Node {
             peers: self.gossip.peers(),
             health: outputs.health.subscribe(),
             local_reports: outputs.checker.reports(),
+            users: None,
         };
         Api {
             info: Arc::clone(&self.info),

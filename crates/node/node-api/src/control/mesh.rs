@@ -11,6 +11,7 @@ use mesh_health::{HealthView, PeerReports, Report, Reports, Verdict};
 use mesh_report::scope::Scope;
 use node_base::state::active_config::ActiveConfig;
 use node_base::state::info::NodeInfo;
+use node_config::history::Access;
 use node_observe::status::board::{addresses, unix_seconds};
 use node_observe::status::handle::StatusHandle;
 use node_proxy::discovery::registrations::Registrations;
@@ -23,8 +24,11 @@ use proxy_inspect::explain::{
     LiveState, explain_for_team, explain_live,
 };
 use proxy_server::ProxyServer;
+use store_server::{StoreServer, caller_of};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
+
+use super::team_status;
 
 /// Serves this node's view of the mesh. Needs neither a quorum nor an open store.
 #[derive(Clone)]
@@ -39,14 +43,26 @@ pub struct MeshService {
     pub health: watch::Receiver<Arc<HealthView>>,
     /// The results of this node's own health checks.
     pub local_reports: watch::Receiver<Arc<Reports>>,
+    /// Set where the callers are the store's users, whose permissions then limit the status.
+    pub users: Option<StoreServer>,
 }
 
 impl Mesh for MeshService {
     async fn status(
         &self,
-        _: Request<v1::StatusRequest>,
+        request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
-        Ok(Response::new(self.status.mesh_status()))
+        let mut status = self.status.mesh_status();
+        if let Some(server) = &self.users {
+            let image = server.store().image();
+            let access = Access::new(&image, &caller_of(&request));
+            if !access.reads_all() {
+                for node in &mut status.nodes {
+                    team_status::restrict(node, &|it| access.may_read_namespace(it));
+                }
+            }
+        }
+        Ok(Response::new(status))
     }
 
     async fn peers(

@@ -6,8 +6,7 @@ use proxy_config::{DEFAULT_NAMESPACE, Kind};
 
 const WITHHELD: &str = "a finding in another namespace (an administrator can see it)";
 const SEPARATOR: &str = "; ";
-/// The words that precede a resource's quoted name. Listeners are shared, and every user sees them
-/// in the status.
+/// The words that precede a resource's quoted name. Listeners are shared, so theirs are shown.
 const NOUNS: [&str; 3] = ["host", "cluster", "service"];
 
 /// Cuts `text` at the first clause that names a resource in a namespace that is not readable. What
