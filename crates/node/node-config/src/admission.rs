@@ -215,7 +215,9 @@ impl ConfigAdmission {
             Command::Txn(txn) => vec![txn.success.clone(), txn.failure.clone()],
             _ => Vec::new(),
         };
-        let (protections, mut branches) = (Protections::new(image, request), Vec::new());
+        let oldest =
+            (self.nodes.as_ref()).and_then(|it| Some(older_agents::oldest(&it.1.borrow())?.0));
+        let (protections, mut branches) = (Protections::new(image, request, oldest), Vec::new());
         for mut ops in written {
             protections.keep(&mut ops);
             branches.push(self.validate_branch(image, ops, request, &protections)?);

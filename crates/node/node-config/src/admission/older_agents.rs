@@ -8,7 +8,7 @@
 //! the previous target.
 
 use mesh_gossip::{Liveness, Peers};
-use model::Version;
+use model::{NodeName, Version};
 use proxy_config::{Kind, ResourceId, newer_addresses, newer_than};
 use proxy_syntax::Diagnostic;
 use store_mvcc::{Image, Op};
@@ -16,8 +16,8 @@ use store_mvcc::{Image, Op};
 /// The first version with agents. Gossip that claims an older one must not block every Service.
 const AGENTS_SINCE: Version = Version { major: 0, minor: 2 };
 
-/// An error for everything in `ops` that the oldest live node does not know.
-pub(super) fn check(peers: &Peers, image: &Image, ops: &[Op]) -> Vec<Diagnostic> {
+/// The oldest live node.
+pub(super) fn oldest(peers: &Peers) -> Option<(Version, &NodeName)> {
     let live = peers
         .iter()
         .filter(|it| !it.foreign && it.liveness == Liveness::Alive);
@@ -28,8 +28,13 @@ pub(super) fn check(peers: &Peers, image: &Image, ops: &[Op]) -> Vec<Diagnostic>
             &it.name,
         ))
     });
+    versions.min()
+}
+
+/// An error for everything in `ops` that the oldest live node does not know.
+pub(super) fn check(peers: &Peers, image: &Image, ops: &[Op]) -> Vec<Diagnostic> {
     let mut errors = Vec::new();
-    let Some((version, node)) = versions.min() else {
+    let Some((version, node)) = oldest(peers) else {
         return errors;
     };
     for op in ops {

@@ -1,5 +1,6 @@
 //! Completes the puts of a change, so that taking a permission away lifts no protection.
 
+use model::Version;
 use proxy_config::compiled::Edition;
 use proxy_config::{ConfigSet, ResourceId, Validated};
 use store_mvcc::{Image, Op};
@@ -12,7 +13,7 @@ use crate::kept::Kept;
 use crate::staging::record;
 
 /// The version that can store a withdrawal.
-const WITHDRAWAL_SINCE: model::Version = model::Version { major: 0, minor: 6 };
+const WITHDRAWAL_SINCE: Version = Version { major: 0, minor: 6 };
 
 pub(super) struct Protections<'a> {
     image: &'a Image,
@@ -21,7 +22,8 @@ pub(super) struct Protections<'a> {
 }
 
 impl<'a> Protections<'a> {
-    pub(super) fn new(image: &'a Image, request: &ChangeRequest) -> Self {
+    /// `oldest` is the version of the oldest live node. The cluster version counts only servers.
+    pub(super) fn new(image: &'a Image, request: &ChangeRequest, oldest: Option<Version>) -> Self {
         let ended = request.delivery.ends_rollout();
         let ended = ended.then(|| record::current(image)).flatten();
         let mut kept = Kept::new(image, ended.as_ref().map(record::Current::version));
@@ -29,12 +31,13 @@ impl<'a> Protections<'a> {
         if is_rollback || request.restored.is_some() {
             kept = kept.without_edition();
         }
+        let is_known = image.cluster_version() >= WITHDRAWAL_SINCE
+            && oldest.is_none_or(|it| it >= WITHDRAWAL_SINCE);
         Self {
             image,
             kept,
-            // A rollback must not be refused, and the end of a roll-out restores what ran before.
-            records_withdrawals: !is_rollback
-                || (ended.is_none() && image.cluster_version() >= WITHDRAWAL_SINCE),
+            // No node may refuse a rollback, and the end of a roll-out restores what ran before.
+            records_withdrawals: !is_rollback || (ended.is_none() && is_known),
         }
     }
 
@@ -84,5 +87,61 @@ impl<'a> Protections<'a> {
              use `skein config delete`, which keeps both, or first write the lower `edition` and \
              `restricted: false`"
         )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proxy_config::{parse_documents, validate_config};
+    use store_mvcc::{Command, Machine, Proposal, PutOp, SetVersionOp};
+
+    use super::*;
+    use crate::history::Delivery;
+
+    const PREVIOUS: Version = Version { major: 0, minor: 5 };
+
+    fn set_version(version: Version, downgrade: bool) -> Command {
+        Command::SetClusterVersion(SetVersionOp { version, downgrade })
+    }
+
+    fn upgraded() -> Machine {
+        let mut machine = Machine::new();
+        let upgrade = Proposal::internal(set_version(WITHDRAWAL_SINCE, false));
+        machine.apply(&upgrade).result.unwrap();
+        machine
+    }
+
+    fn cluster(fields: &str) -> String {
+        format!("{{kind: Cluster, namespace: pay, name: psp, endpoints: ['a.test:1'], {fields}}}")
+    }
+
+    fn put(document: &str) -> PutOp {
+        let resource = parse_documents("", document).unwrap().remove(0);
+        PutOp::new(resource.key(), resource.canonical_json())
+    }
+
+    #[test]
+    fn a_rollback_stores_no_withdrawal_that_an_older_agent_would_refuse() {
+        let host = "{kind: VirtualHost, namespace: shop, name: web, domains: [shop.test], \
+                    routes: [{to: pay/psp}]}";
+        let [shared, private] = ["edge_namespaces: [shop]", "edge_namespaces: []"].map(cluster);
+        let [before, after] = [&shared, &private].map(|cluster| {
+            let mut set = ConfigSet::default();
+            let text = format!("[{{kind: Defaults, edition: v0.5}}, {host}, {cluster}]");
+            for resource in parse_documents("", &text).unwrap() {
+                set.insert(resource);
+            }
+            validate_config(&set).unwrap()
+        });
+        let request = ChangeRequest {
+            delivery: Delivery::Rollback,
+            ..ChangeRequest::default()
+        };
+        let image = upgraded().image();
+        for (oldest, is_stored) in [(PREVIOUS, false), (WITHDRAWAL_SINCE, true)] {
+            let protections = Protections::new(&image, &request, Some(oldest));
+            let mut ops = [Op::Put(put(&private))];
+            assert_eq!(protections.withdraw(&mut ops, [&before, &after]), is_stored);
+        }
     }
 }
