@@ -322,6 +322,7 @@ fn check_versions(image: &Image, command: &Command) -> Result<(), AdmissionError
             for kv in image.live(&KeyRange::prefix(CONFIG_PREFIX)) {
                 check(op.version, kv.key(), kv.value());
             }
+            errors.iter_mut().for_each(protections::explain_downgrade);
         }
         _ => {}
     }

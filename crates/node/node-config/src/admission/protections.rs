@@ -3,6 +3,7 @@
 use model::Version;
 use proxy_config::compiled::Edition;
 use proxy_config::{ConfigSet, ResourceId, Validated};
+use proxy_syntax::Diagnostic;
 use store_mvcc::{Image, Op};
 use store_server::AdmissionError;
 
@@ -90,12 +91,25 @@ impl<'a> Protections<'a> {
     }
 }
 
+/// Gives the refusal of a downgrade a remedy that works: omitting a withdrawal keeps it.
+pub(super) fn explain_downgrade(error: &mut Diagnostic) {
+    if error.path.starts_with("withdrawn_namespaces") {
+        error.remedy = "delete that namespace's routes to it, add the namespace to \
+                        `edge_namespaces`, and remove it again"
+            .to_owned();
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use node_trust::secrets::data_keys::DataKeys;
     use proxy_config::{parse_documents, validate_config};
     use store_mvcc::{Command, Machine, Proposal, PutOp, SetVersionOp};
+    use store_server::Admission;
 
     use super::*;
+    use crate::admission::ConfigAdmission;
+    use crate::cache::ConfigCache;
     use crate::history::Delivery;
 
     const PREVIOUS: Version = Version { major: 0, minor: 5 };
@@ -142,6 +156,28 @@ mod tests {
             let protections = Protections::new(&image, &request, Some(oldest));
             let mut ops = [Op::Put(put(&private))];
             assert_eq!(protections.withdraw(&mut ops, [&before, &after]), is_stored);
+        }
+    }
+
+    #[test]
+    fn a_withdrawal_blocks_a_downgrade_until_its_remedy_is_followed() {
+        let admission = ConfigAdmission::new(ConfigCache::default(), DataKeys::for_test());
+        let mut machine = upgraded();
+        let mut downgrade_after = |fields: &str| {
+            let (image, write) = (machine.image(), Command::Put(put(&cluster(fields))));
+            let proposal = Proposal {
+                config_guard: Some(image.config_revision()),
+                ..Proposal::new(admission.admit(&image, write).unwrap())
+            };
+            machine.apply(&proposal).result.unwrap();
+            admission.admit(&machine.image(), set_version(PREVIOUS, true))
+        };
+        for fields in ["withdrawn_namespaces: [shop]", "edge_namespaces: []"] {
+            let message = downgrade_after(fields).unwrap_err().message;
+            assert!(message.contains("to `edge_namespaces`"), "{message}");
+        }
+        for fields in ["edge_namespaces: [shop]", "edge_namespaces: []"] {
+            downgrade_after(fields).unwrap();
         }
     }
 }
