@@ -365,6 +365,30 @@ fn an_owner_withdraws_a_cluster_that_another_team_uses() {
 }
 
 #[test]
+fn a_rollback_does_not_fail_a_route_that_its_version_served() {
+    let mesh = Mesh::start(1);
+    let upstream = Upstream::start("psp", (Ipv4Addr::LOCALHOST, 0));
+    let cluster = |namespaces: &str| {
+        format!(
+            "{{kind: Cluster, namespace: pay, name: psp, endpoints: ['{}'], \
+             edge_namespaces: [{namespaces}]}}",
+            upstream.address
+        )
+    };
+    let host = |name: &str| {
+        format!(
+            "{{kind: VirtualHost, namespace: blog, name: {name}, domains: [{name}.test], \
+             routes: [{{to: pay/psp}}]}}"
+        )
+    };
+    mesh.apply(&format!("[{LISTENER}, {}, {}]", cluster(""), host("old")));
+    mesh.apply(&format!("[{}, {}]", cluster("blog"), host("new")));
+    mesh.skein(&words("config rollback --wait")).ok();
+    let response = get(mesh.nodes[0].address(8080), "old.test", "/").unwrap();
+    assert_eq!(response.status, 200);
+}
+
+#[test]
 fn no_listener_takes_a_nodes_port_and_a_busy_port_fails_only_its_writer() {
     let mesh = SecureMesh::start(1);
     let blog = Team::add(&mesh, "blog");

@@ -1,15 +1,18 @@
 //! Completes the puts of a change, so that taking a permission away lifts no protection.
 
-use model::Version;
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use model::{ConfigRevision, Version};
 use proxy_config::compiled::Edition;
-use proxy_config::{ConfigSet, ResourceId, Validated};
+use proxy_config::{ConfigSet, Kind, ResourceId, Validated};
 use proxy_syntax::Diagnostic;
 use store_mvcc::{Image, Op};
 use store_server::AdmissionError;
 
 use super::refusal;
 use crate::edition;
-use crate::history::ChangeRequest;
+use crate::history::{self, ChangeRequest};
 use crate::kept::Kept;
 use crate::staging::record;
 
@@ -20,6 +23,7 @@ pub(super) struct Protections<'a> {
     image: &'a Image,
     kept: Kept<'a>,
     records_withdrawals: bool,
+    restored: Option<ConfigRevision>,
 }
 
 impl<'a> Protections<'a> {
@@ -37,6 +41,7 @@ impl<'a> Protections<'a> {
         Self {
             image,
             kept,
+            restored: request.restored,
             // No node may refuse a rollback, and the end of a roll-out restores what ran before.
             records_withdrawals: !is_rollback || (ended.is_none() && is_known),
         }
@@ -61,8 +66,12 @@ impl<'a> Protections<'a> {
         {
             return false;
         }
+        let withdrawals = after.withdrawals_since(before);
+        if withdrawals.is_empty() || self.restores_every_route(ops) {
+            return false;
+        }
         let mut has_changed = false;
-        for resource in after.withdrawals_since(before) {
+        for resource in withdrawals {
             let key = resource.key();
             for op in ops.iter_mut() {
                 if let Op::Put(put) = op
@@ -75,6 +84,28 @@ impl<'a> Protections<'a> {
             }
         }
         has_changed
+    }
+
+    /// Whether a rollback leaves only the routes of its version. Those ran without the consent.
+    fn restores_every_route(&self, ops: &[Op]) -> bool {
+        let current = self.image.config_revision();
+        let differences =
+            (self.restored).and_then(|it| history::diff(self.image, current, it).ok());
+        let puts = ops.iter().filter_map(|op| match op {
+            Op::Put(put) => Some(&put.key),
+            _ => None,
+        });
+        let puts = BTreeSet::from_iter(puts);
+        let is_restored = |key: &Bytes| {
+            let is_deleted = |op: &Op| matches!(op, Op::Delete(it) if it.range.contains(key));
+            puts.contains(key) || ops.iter().any(is_deleted)
+        };
+        differences.is_some_and(|all| {
+            all.iter().all(|it| {
+                let kind = it.id().map(|id| id.kind);
+                !matches!(kind, Some(Kind::VirtualHost | Kind::Listener)) || is_restored(&it.key)
+            })
+        })
     }
 
     /// A delete cannot leave a part of the Defaults behind.
