@@ -45,7 +45,7 @@ use crate::snapshot::{Received, SnapshotFile, chunks};
 use crate::status::integrity::Integrity;
 use crate::transport::acks::{LeaderAcks, NO_QUORUM_KEY};
 use crate::transport::identity::PeerMetadata;
-use crate::types::{MemberInfo, Types, VoteId};
+use crate::types::{LeaderId, MemberInfo, Types, VoteId};
 use crate::wire;
 
 pub(crate) use calls::PeerClients;
@@ -174,14 +174,8 @@ impl Peer {
                 "this node has lost entries, so it cannot vote for itself",
             ));
         }
-        let response = wire::vote_reply_from_pb(&reply).map_err(malformed)?;
-        // After a revert, a peer can know a later vote for this node. openraft would adopt it, and
-        // still win with the earlier one. The next pre-vote learns of that term instead.
-        let (own, known) = (&candidate.vote.leader_id, &response.vote.leader_id);
-        let is_forgotten = known.node_id == own.node_id && known.term > own.term;
-        if is_forgotten && !is_pre_vote && !planted::is(planted::Bug::ForgottenElection) {
-            return Err(unreachable("this node has forgotten a later election"));
-        }
+        let mut response = wire::vote_reply_from_pb(&reply).map_err(malformed)?;
+        response.vote = disown(response.vote, candidate.vote.leader_id, self.target);
         Ok(response)
     }
 
@@ -217,8 +211,9 @@ impl Peer {
                 .into_parts();
             links.received(target, &reply);
             let response = wire::append_reply_from_pb(reply).map_err(malformed)?;
-            if matches!(response, Err(AppendError::HigherVote(_))) {
-                return Ok(response);
+            if let Err(AppendError::HigherVote(known)) = response {
+                let known = disown(known, vote.leader_id, target);
+                return Ok(Err(AppendError::HigherVote(known)));
             }
             if let Some((log, mut verdict)) = first_contact
                 && refutes_tail(&log, vote, &headers)
@@ -238,6 +233,21 @@ impl Peer {
     fn failed(&self, reason: &str) -> RPCError<Types> {
         self.links.send_failed(self.target);
         unreachable(format!("{}: {reason}", self.target))
+    }
+}
+
+/// The vote that openraft may learn from the response of `peer` to a request of `sender`.
+///
+/// After a revert, a peer can know a later vote for this node. openraft would adopt it, and still win
+/// or lead the earlier term. A vote for the peer makes it a follower in that term, and elects no node,
+/// because the peer's next campaign has a later term.
+fn disown(known: VoteId, sender: LeaderId, peer: NodeId) -> VoteId {
+    let LeaderId { term, node_id } = known.leader_id;
+    let is_forgotten = node_id == sender.node_id && term > sender.term;
+    if is_forgotten && !planted::is(planted::Bug::ForgottenElection) {
+        VoteId::new(term, peer)
+    } else {
+        known
     }
 }
 
@@ -346,8 +356,8 @@ impl RaftNetworkV2<Types> for Peer {
             reply = call => reply?,
             closed = cancel => return Err(closed.into()),
         };
-        let vote = wire::vote_from_pb(reply.vote.as_ref()).map_err(malformed)?;
-        Ok(SnapshotResponse::new(vote))
+        let known = wire::vote_from_pb(reply.vote.as_ref()).map_err(malformed)?;
+        Ok(SnapshotResponse::new(disown(known, vote.leader_id, target)))
     }
 
     fn backoff(&self) -> Option<Backoff> {

@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Streaming;
 
-use super::{CallResult, Peer, malformed, unreachable};
-use crate::types::Types;
+use super::{CallResult, Peer, disown, malformed, unreachable};
+use crate::types::{LeaderId, Types};
 use crate::wire;
 
 /// The pipeline's window. It is small on purpose: entries that queue up make the next request
@@ -51,6 +51,7 @@ impl Peer {
         // Each request puts its send time into this channel and its response takes it out, so the
         // channel's capacity is the window.
         let (sent, in_flight) = mpsc::channel(APPENDS_IN_FLIGHT);
+        let leader = first.vote.leader_id;
         let requests = stream::iter([first]).chain(input);
         let (links, target) = (peer.links.clone(), peer.target);
         let requests = requests.then(move |request| {
@@ -74,7 +75,7 @@ impl Peer {
         };
         let state = Responses {
             peer,
-            term,
+            leader,
             responses,
             in_flight,
             oldest: None,
@@ -93,8 +94,7 @@ impl Peer {
 /// The response side of the stream.
 struct Responses<'p> {
     peer: &'p Peer,
-    /// The leader's term.
-    term: u64,
+    leader: LeaderId,
     responses: Streaming<pb::AppendEntriesReply>,
     in_flight: mpsc::Receiver<Instant>,
     /// The send time of the oldest pending request, once it has been taken from `in_flight`.
@@ -133,9 +133,12 @@ impl Responses<'_> {
         let target = self.peer.target;
         self.peer.links.received(target, &reply);
         let response = wire::append_reply_from_pb(reply).map_err(malformed)?;
-        let follows = !matches!(response, Err(AppendError::HigherVote(_)));
-        if let Some(sent_at) = sent_at.filter(|_| follows) {
-            self.peer.acks.record_ack(target, self.term, sent_at);
+        if let Err(AppendError::HigherVote(known)) = response {
+            let known = disown(known, self.leader, target);
+            return Ok(Err(AppendError::HigherVote(known)));
+        }
+        if let Some(sent_at) = sent_at {
+            self.peer.acks.record_ack(target, self.leader.term, sent_at);
         }
         match &response {
             // openraft keeps the entries that a stream has yet to send. Without a stream, it sends
