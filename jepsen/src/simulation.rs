@@ -1,7 +1,6 @@
 //! The deterministic simulation: the store's production code on the machines of `store-sim`.
 //!
-//! This file runs each seed in its own process, in which the kernel's random bytes come from the seed
-//! and the real clocks are stopped. That covers hash maps, `select!` and openraft's timeouts.
+//! This file runs each seed in its own process, so that the seed decides every random number.
 
 mod cluster;
 mod episode;
@@ -14,8 +13,7 @@ mod scenario;
 mod server;
 
 use std::fmt;
-use std::path::Path;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::thread;
 
 use anyhow::Context;
@@ -28,14 +26,9 @@ use serde_json::{Value, json};
 use tracing_subscriber::fmt::format::Writer;
 
 use crate::console::print_line;
-use crate::preload;
 
 /// Set in the process that runs one seed.
-const SEED_VARIABLE: &str = "SIMULATION_SEED";
-const LIBRARY: &str = concat!(
-    include_str!("../../crates/mesh/mesh-gossip/examples/simulation/seed.c"),
-    include_str!("simulation/clock.c")
-);
+const CHILD_VARIABLE: &str = "SIMULATION_CHILD";
 /// Virtual time stops while a task spins, so only a limit on CPU time ends such a run. One that
 /// waits for the longest TTL of a lock takes up to a third of this.
 const CPU_SECONDS_MAX: u64 = 90;
@@ -68,12 +61,9 @@ struct Totals {
 }
 
 pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
-    if let Ok(seed) = std::env::var(SEED_VARIABLE) {
-        return run_here(seed.parse()?, options);
+    if std::env::var_os(CHILD_VARIABLE).is_some() {
+        return run_here(std::env::var(store_sim::SEED_VARIABLE)?.parse()?, options);
     }
-    // Not in memory, where files may not be executable.
-    let dir = tempfile::tempdir()?;
-    let library = preload::build(dir.path(), "seed", LIBRARY)?;
     let first = u64::from(options.seed);
     let (seeds, totals) = (
         Mutex::new(first..first + u64::from(options.seeds)),
@@ -85,8 +75,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
             .next()
             .filter(|_| options.planted.is_none() || totals.lock().failed == 0)
     };
-    let work =
-        || std::iter::from_fn(next).try_for_each(|seed| try_seed(seed, options, &library, &totals));
+    let work = || std::iter::from_fn(next).try_for_each(|seed| try_seed(seed, options, &totals));
     let cores = thread::available_parallelism()?.get();
     thread::scope(|scope| {
         let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
@@ -111,20 +100,14 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     )))
 }
 
-fn try_seed(
-    seed: u64,
-    options: &Options,
-    library: &Path,
-    totals: &Mutex<Totals>,
-) -> anyhow::Result<()> {
-    let result = run_in_child(seed, options.planted, options, library)?;
+fn try_seed(seed: u64, options: &Options, totals: &Mutex<Totals>) -> anyhow::Result<()> {
+    let result = run_in_child(seed, options.planted, options)?;
     let violation = result["violation"].as_str();
     totals.lock().failed += u32::from(violation.is_some());
     if let Some(violation) = violation {
         print_line(&format!("seed {seed} failed: {violation}"));
         anyhow::ensure!(
-            options.planted.is_none()
-                || run_in_child(seed, None, options, library)?["violation"].is_null(),
+            options.planted.is_none() || run_in_child(seed, None, options)?["violation"].is_null(),
             "seed {seed} fails even without the bug"
         );
     }
@@ -140,20 +123,13 @@ fn try_seed(
     Ok(())
 }
 
-fn run_in_child(
-    seed: u64,
-    bug: Option<Bug>,
-    options: &Options,
-    library: &Path,
-) -> anyhow::Result<Value> {
+fn run_in_child(seed: u64, bug: Option<Bug>, options: &Options) -> anyhow::Result<Value> {
     let dir = testkit::scratch_dir();
-    let mut command = Command::new(std::env::current_exe()?);
+    let mut command = store_sim::seeded_command(seed)?;
     command.arg("simulate").current_dir(dir.path());
     command.args(bug.map(|bug| format!("--planted={}", bug.name())));
     command.args(options.log.iter().map(|filter| format!("--log={filter}")));
-    command
-        .env(SEED_VARIABLE, seed.to_string())
-        .env("LD_PRELOAD", library);
+    command.env(CHILD_VARIABLE, "1");
     let output = command
         .stderr(std::io::stderr())
         .output()

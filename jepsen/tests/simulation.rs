@@ -36,12 +36,6 @@ fn the_first_seeds_pass() {
 }
 
 #[test]
-fn a_leader_that_takes_no_calls_and_reaches_one_follower_hands_over() {
-    let report = report(&["--seed", "201835"]);
-    assert!(report.contains("1 passed, 0 failed"), "{report}");
-}
-
-#[test]
 fn a_seed_repeats_its_trace() {
     let trace = |seed| {
         simulate(&["--seed", seed])

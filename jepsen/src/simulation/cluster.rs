@@ -9,12 +9,12 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use store_api::etcdserverpb::PutRequest;
 use store_client::{Client, ClientOptions};
-use store_raft::{RaftStatus, Role, Store};
+use store_raft::{RaftStatus, Store};
 use store_server::Limits;
-use store_sim::wait_for;
+use store_sim::{CLIENT_PORT, wait_for};
 use tokio::task::JoinHandle;
 
-use super::server::{CLIENT_PORT, Mesh, Server};
+use super::server::{Mesh, Server};
 
 /// How long a majority that is left alone may take to work again, in virtual time.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -74,9 +74,8 @@ impl Cluster {
         };
         let mut members = Vec::new();
         for server in &cluster.servers {
-            server.start().await?;
+            members.extend(server.start().await?);
             server.machine.disk().set_latency(disk_latency);
-            members.extend(server.store().map(|store| server.member(store.id())));
             for other in &cluster.servers {
                 store_sim::network().change(server.machine.ip(), other.machine.ip(), |link| {
                     (link.latency, link.jitter) = (latency, jitter)
@@ -99,13 +98,7 @@ impl Cluster {
 
     /// The index of the server that leads the newest term with a quorum.
     pub(super) fn leader(&self) -> Option<usize> {
-        let statuses = self
-            .servers
-            .iter()
-            .enumerate()
-            .filter_map(|(index, it)| Some((index, it.store()?.status())));
-        let leaders = statuses.filter(|(_, it)| it.role == Role::Leader && it.quorum);
-        Some(leaders.max_by_key(|(_, it)| it.term)?.0)
+        store_sim::find_leader(self.servers.iter().map(Server::store))
     }
 
     pub(super) fn term(&self) -> u64 {

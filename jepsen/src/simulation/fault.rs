@@ -160,7 +160,7 @@ impl Fault {
                     server.wipe()?;
                     server.start().await?;
                 }
-                Kind::Grow => cluster.spare.start().await?,
+                Kind::Grow => _ = cluster.spare.start().await?,
             }
         }
         Ok(None)

@@ -1,4 +1,4 @@
-//! One simulated server: the store and its services, with stand-ins for the rest of a node.
+//! One simulated server across its restarts, and the faults of its directory.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -8,22 +8,16 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
-use lifecycle::ShutdownTrigger;
 use model::{NodeId, Version};
 use parking_lot::Mutex;
 use rpc::Services;
 use store_disk::DataDir;
 use store_mvcc::{Command, Image};
 use store_raft::{DIVERGED_PREFIX, Member, Store, StoreConfig};
-use store_server::{
-    Admission, AdmissionError, DataKeyStore, Limits, Liveness, MemberState, NodeDescription,
-    PeerChannels, StoreServer, request_join,
-};
-use store_sim::Machine;
+use store_server::{Admission, AdmissionError, Limits, Liveness, MemberState, request_join};
+use store_sim::{Host, Machine, PEER_PORT, StandIns};
 use tokio::time::sleep;
 
-pub(super) const CLIENT_PORT: u16 = 2379;
-const PEER_PORT: u16 = 2380;
 /// Small, so that a run fills and purges segments.
 const SEGMENT_BYTES: u64 = 16 << 10;
 const JOIN_INTERVAL: Duration = Duration::from_millis(500);
@@ -61,35 +55,37 @@ impl Server {
         self.mesh.running.lock().get(&self.machine.ip()).cloned()
     }
 
-    pub(super) fn member(&self, id: NodeId) -> Member {
-        Member {
-            id,
-            name: self.name.clone(),
-            peer_addr: self.machine.address(PEER_PORT).to_string(),
-            client_addr: self.machine.address(CLIENT_PORT).to_string(),
-        }
-    }
-
-    /// Starts it unless it is running. With an empty directory, it asks the others to let it join.
-    pub(super) async fn start(&self) -> anyhow::Result<()> {
+    /// Starts it and returns it as a member, unless it is running. With an empty directory, it asks the
+    /// others to let it join.
+    pub(super) async fn start(&self) -> anyhow::Result<Option<Member>> {
         if self.store().is_some() {
-            return Ok(());
+            return Ok(None);
         }
         self.starts.fetch_add(1, Ordering::Relaxed);
         let mut config = StoreConfig::new(DataDir::open(self.dir())?);
         config.has_backend = false;
-        config.wal.disk = self.machine.disk();
         config.wal.segment_bytes = SEGMENT_BYTES;
         config.snapshots.every_entries = self.mesh.snapshot_entries;
         config.snapshots.keep_entries = self.mesh.snapshot_entries / 4;
-        let store = self.machine.spawn(Store::start(config)).await??;
+        let host = Host {
+            name: self.name.clone(),
+            machine: Some(self.machine.clone()),
+        };
+        let mut server = store_sim::Server::start(&host, config).await?;
+        server.serve(StandIns {
+            admission: self.mesh.clone(),
+            liveness: self.mesh.clone(),
+            limits: self.mesh.limits.clone(),
+            services: Services::default(),
+        });
+        let (store, member) = (server.store.clone(), server.member());
         self.mesh
             .running
             .lock()
             .insert(self.machine.ip(), store.clone());
-        self.machine.spawn(self.clone().join(store.clone()));
-        self.machine.spawn(self.clone().serve(store));
-        Ok(())
+        self.machine.spawn(self.clone().join(store, member.clone()));
+        self.machine.spawn(self.clone().supervise(server));
+        Ok(Some(member))
     }
 
     pub(super) fn kill(&self) {
@@ -134,8 +130,7 @@ impl Server {
         self.dir().with_extension("copy")
     }
 
-    async fn join(self, store: Store) {
-        let member = self.member(store.id());
+    async fn join(self, store: Store, member: Member) {
         sleep(JOIN_INTERVAL).await;
         while !store.status().is_committed_member(member.id) {
             let peers: Vec<_> = self
@@ -153,38 +148,15 @@ impl Server {
         }
     }
 
-    async fn serve(self, store: Store) {
-        let (_trigger, shutdown) = ShutdownTrigger::new();
-        let (mesh, channels) = (&self.mesh, PeerChannels::new(None));
-        let server = StoreServer::new(
-            store.clone(),
-            mesh.clone(),
-            mesh.clone(),
-            mesh.limits.clone(),
-            shutdown.clone(),
-            channels,
-        );
-        let description = NodeDescription {
-            node: self.member(store.id()),
-            is_bootstrapping: false,
-        };
-        let peers = server.peer_services(Arc::new(move || description.clone()), mesh.clone());
-        let clients = server.client_services(Arc::new(String::new), Services::default());
-        let mut tasks = tokio::task::JoinSet::new();
-        tasks.spawn(server.watch_task());
-        tasks.spawn(server.lease_task());
-        tasks.spawn(server.autopilot_task());
-        tasks.spawn(
-            self.machine
-                .serve(PEER_PORT, Arc::new(peers), shutdown.clone()),
-        );
-        tasks.spawn(self.machine.serve(CLIENT_PORT, clients, shutdown));
+    /// Ends the services when a node would.
+    async fn supervise(self, server: store_sim::Server) {
+        let store = server.store.clone();
         tokio::select! {
             () = store.stopped_by_disk() => return,
             () = store.diverged() => {}
         }
         tracing::info!("this server has diverged");
-        drop(tasks);
+        drop(server);
         store.shutdown().await;
         self.has_diverged.store(true, Ordering::Relaxed);
     }
@@ -223,11 +195,5 @@ impl Admission for Mesh {
 
     fn seal_for_forwarding(&self, command: Command) -> Command {
         command
-    }
-}
-
-impl DataKeyStore for Mesh {
-    fn share(&self, _: &[u8]) -> Result<Vec<u8>, String> {
-        Err("a simulated server has no data keys".to_owned())
     }
 }

@@ -13,8 +13,10 @@ pub fn scratch_dir() -> TempDir {
         it.f_bavail * it.f_frsize >= FREE_BYTES_MIN
             && !it.f_flag.contains(StatVfsMountFlags::NOEXEC)
     });
-    let in_memory = is_usable.then(|| tempfile::tempdir_in(MEMORY).ok());
+    // Simulated processes all draw the same names, and a collision would change a run.
+    let prefix = format!(".tmp{}-", std::process::id());
+    let in_memory = is_usable.then(|| TempDir::with_prefix_in(&prefix, MEMORY).ok());
     in_memory
         .flatten()
-        .unwrap_or_else(|| tempfile::tempdir().unwrap())
+        .unwrap_or_else(|| TempDir::with_prefix(&prefix).unwrap())
 }

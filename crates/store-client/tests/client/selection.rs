@@ -68,7 +68,7 @@ fn remote_node() -> Fake {
 
 #[test]
 fn calls_skip_unresponsive_endpoints_without_waiting_for_a_timeout() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (hole, silent) = (black_hole(), silent());
         let live = Fake::simulated(&Machine::at_next_address(), Services::default());
         // No SYN-ACK, and no HTTP/2 handshake.
@@ -90,7 +90,7 @@ fn calls_skip_unresponsive_endpoints_without_waiting_for_a_timeout() {
 
 #[test]
 fn a_write_that_was_never_sent_is_not_reported_as_unknown() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (hole, silent) = (black_hole(), silent());
         let sets = [&[hole][..], &[silent], &[hole, silent]];
         for endpoints in sets {
@@ -108,7 +108,7 @@ fn a_write_that_was_never_sent_is_not_reported_as_unknown() {
 
 #[test]
 fn a_node_with_quorum_is_preferred() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let ((isolated, _), (majority, _)) = (node(false), node(true));
         let endpoints = [isolated.address, majority.address].map(|it| it.to_string());
         let reader = client_without_timeouts(&endpoints);
@@ -124,7 +124,7 @@ fn a_node_with_quorum_is_preferred() {
 
 #[test]
 fn without_any_quorum_a_node_that_responds_is_used() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (silent, (isolated, _)) = (silent(), node(false));
         let endpoints = [silent, isolated.address];
         get(&client(&endpoints, TEST_LIMIT)).await.unwrap();
@@ -135,7 +135,7 @@ fn without_any_quorum_a_node_that_responds_is_used() {
 
 #[test]
 fn a_write_during_an_election_goes_to_the_side_that_wins_it() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let ((isolated, _), (electing, quorum)) = (node(false), node(false));
         let endpoints = [isolated.address, electing.address].map(|it| it.to_string());
         let client = client_without_timeouts(&endpoints);
@@ -150,7 +150,7 @@ fn a_write_during_an_election_goes_to_the_side_that_wins_it() {
 
 #[test]
 fn a_long_lived_reader_leaves_a_node_that_loses_quorum() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let ((first, first_quorum), (second, second_quorum)) = (node(true), node(false));
         let endpoints = [first.address, second.address].map(|it| it.to_string());
         let client = client_without_timeouts(&endpoints);
@@ -170,7 +170,7 @@ fn a_long_lived_reader_leaves_a_node_that_loses_quorum() {
 
 #[test]
 fn a_slow_link_is_not_mistaken_for_a_dead_one() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (hole, (isolated, _), remote) = (black_hole(), node(false), remote_node());
         let slow = remote.address;
         for endpoints in [&[slow][..], &[hole, isolated.address, slow]] {

@@ -8,7 +8,8 @@
 #include <sys/types.h>
 
 ssize_t getrandom(void *buffer, size_t length, unsigned int flags) {
-    static uint64_t state;
+    // One generator for each thread, so that a background thread cannot change what another draws.
+    static _Thread_local uint64_t state;
     (void)flags;
     if (state == 0) {
         const char *seed = getenv("SIMULATION_SEED");

@@ -116,6 +116,9 @@ pub(crate) fn unserved_voters(
     };
     let cut_off = voters()
         .filter(|(id, peer)| peer.is_failing && reports().any(|it| it.reached.contains(&id.0)));
+    if planted::is(planted::Bug::UnreachableLeader) {
+        return reports().count();
+    }
     reports().count() + cut_off.count()
 }
 

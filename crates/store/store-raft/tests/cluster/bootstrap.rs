@@ -15,7 +15,7 @@ use crate::harness::{MESH, Mesh, Options, TIMEOUT, id_of};
 
 #[test]
 fn three_nodes_write_and_read_everywhere() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3, Options::default()).await;
         let leader = mesh.leader().await;
         let outcome = mesh.node(leader).put("a", "1").await.unwrap();
@@ -50,7 +50,7 @@ fn three_nodes_write_and_read_everywhere() {
 
 #[test]
 fn a_node_can_be_initialized_only_once() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(1, Options::default()).await;
         let again = mesh
             .node(0)
@@ -80,7 +80,7 @@ fn a_node_can_be_initialized_only_once() {
 
 #[test]
 fn concurrent_initialization_forms_one_cluster() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::unformed(3, Options::default()).await;
         let members: Vec<_> = mesh.running().map(crate::harness::Node::member).collect();
         let founding = mesh
@@ -104,7 +104,7 @@ fn concurrent_initialization_forms_one_cluster() {
 
 #[test]
 fn proposals_share_entries() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3, Options::default()).await;
         let leader = mesh.leader_node().await;
         let before = leader.store.status().last_log;
@@ -126,7 +126,7 @@ fn proposals_share_entries() {
 /// Writes do not wake status subscribers, but a direct status query reflects them.
 #[test]
 fn writes_do_not_notify_status_subscribers() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1, Options::default()).await;
         let store = &mesh.node(0).store;
         mesh.put("first", "v").await;
@@ -147,7 +147,7 @@ fn writes_do_not_notify_status_subscribers() {
 
 #[test]
 fn rejects_an_oversized_proposal() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1, Options::default()).await;
         let put = Command::Put(PutOp::new("k", vec![0; PROPOSAL_BYTES_MAX]));
         let refused = mesh.node(0).store.propose(&Proposal::new(put)).await;
@@ -170,7 +170,7 @@ fn rejects_an_oversized_proposal() {
 
 #[test]
 fn readers_share_rounds() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3, Options::default()).await;
         let leader = mesh.leader_node().await;
         leader.put("a", "1").await.unwrap();
@@ -188,7 +188,7 @@ fn readers_share_rounds() {
 
 #[test]
 fn a_node_with_an_empty_disk_replaces_its_predecessor() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3, Options::default()).await;
         mesh.put("a", "1").await;
         let lost = (mesh.leader().await + 1) % 3;
@@ -224,7 +224,7 @@ fn a_node_with_an_empty_disk_replaces_its_predecessor() {
 
 #[test]
 fn a_new_member_is_caught_up_once_it_has_all_earlier_writes() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(1, Options::default()).await;
         for n in 0..200 {
             mesh.put(&format!("k{n}"), "v").await;
@@ -251,7 +251,7 @@ fn a_new_member_is_caught_up_once_it_has_all_earlier_writes() {
 
 #[test]
 fn close_streams_ends_open_append_streams() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1, Options::default()).await;
         let node = mesh.node(0);
         let mut client = RaftClient::new(node.channel().await);
@@ -275,7 +275,7 @@ fn close_streams_ends_open_append_streams() {
 
 #[test]
 fn leadership_moves_on_request() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3, Options::default()).await;
         mesh.put("a", "1").await;
         let first = mesh.leader().await;
@@ -307,7 +307,7 @@ fn leadership_moves_on_request() {
 
 #[test]
 fn a_removed_leader_steps_down() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3, Options::default()).await;
         let first = mesh.leader().await;
         let gone = id_of(mesh.node(first));
@@ -324,7 +324,7 @@ fn a_removed_leader_steps_down() {
 
 #[test]
 fn a_call_from_another_mesh_or_for_another_node_does_not_reach_raft() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1, Options::default()).await;
         let node = mesh.node(0);
         let mut client = RaftClient::new(node.channel().await);
@@ -359,7 +359,7 @@ fn a_call_from_another_mesh_or_for_another_node_does_not_reach_raft() {
 
 #[test]
 fn a_voter_is_reached_at_its_new_address_once_that_is_recorded() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3, Options::default()).await;
         mesh.put("a", "1").await;
         let moved = (mesh.leader().await + 1) % 3;
@@ -385,7 +385,7 @@ fn a_voter_is_reached_at_its_new_address_once_that_is_recorded() {
 
 #[test]
 fn members_that_all_moved_find_each_other_through_gossiped_addresses() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3, Options::default()).await;
         mesh.put("a", "1").await;
         for index in 0..3 {

@@ -23,7 +23,7 @@ struct Outcomes {
 
 #[test]
 fn acknowledged_writes_survive_and_rejected_writes_never_appear() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let request = Some(Duration::from_millis(700));
         let mut mesh = Mesh::form(
             3,

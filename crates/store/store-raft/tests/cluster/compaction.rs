@@ -6,7 +6,7 @@ use crate::harness::{Mesh, Options};
 
 #[test]
 fn an_image_from_before_a_compaction_is_kept_until_it_is_taken() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1, Options::default()).await;
         for value in ["1", "2"] {
             mesh.put("a", value).await;

@@ -97,7 +97,7 @@ fn assert_images_equal(mesh: &Mesh) {
 
 #[test]
 fn a_corrupt_follower_is_detected_and_repaired_during_writes() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = cluster_with_keys(Options::with_backend()).await;
         let index = (mesh.leader().await + 1) % 3;
         corrupt(&mut mesh, index, "k3", "wrong").await;
@@ -141,7 +141,7 @@ fn a_corrupt_follower_is_detected_and_repaired_during_writes() {
 
 #[test]
 fn a_corrupt_leader_transfers_leadership_and_is_repaired() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = cluster_with_keys(Options::with_backend()).await;
         let index = mesh.leader().await;
         corrupt(&mut mesh, index, "k3", "wrong").await;
@@ -170,7 +170,7 @@ fn a_corrupt_leader_transfers_leadership_and_is_repaired() {
 
 #[test]
 fn without_a_majority_an_alarm_is_raised_and_nothing_is_repaired() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = cluster_with_keys(Options::with_backend()).await;
         let leader = mesh.leader().await;
         let (index, away) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -210,7 +210,7 @@ fn without_a_majority_an_alarm_is_raised_and_nothing_is_repaired() {
 
 #[test]
 fn three_different_states_mark_no_member_corrupt() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = cluster_with_keys(Options::with_backend()).await;
         corrupt(&mut mesh, 0, "k3", "wrong").await;
         corrupt(&mut mesh, 1, "k3", "odd").await;
@@ -226,7 +226,7 @@ fn three_different_states_mark_no_member_corrupt() {
 
 #[test]
 fn a_lagging_member_is_not_marked_corrupt() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let snapshots = SnapshotLimits {
             every_entries: 100,
             keep_entries: 10,
@@ -258,7 +258,7 @@ fn a_lagging_member_is_not_marked_corrupt() {
 
 #[test]
 fn the_corruption_marker_survives_a_restart() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = cluster_with_keys(Options::with_backend()).await;
         for index in 0..3 {
             mesh.kill(index);
@@ -284,7 +284,7 @@ fn the_corruption_marker_survives_a_restart() {
 
 #[test]
 fn a_corrupt_leader_rejects_proposals_and_reads() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(1, Options::with_backend()).await;
         mesh.put("a", "1").await;
         mesh.kill(0);
@@ -308,7 +308,7 @@ fn a_corrupt_leader_rejects_proposals_and_reads() {
 /// The leader is permanently gone, and the only member with every acknowledged entry is corrupt.
 #[test]
 fn a_corrupt_member_leads_if_no_other_can_and_is_then_repaired() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = cluster_with_keys(Options::with_backend()).await;
         let leader = mesh.leader().await;
         let (index, behind) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -340,7 +340,7 @@ fn a_corrupt_member_leads_if_no_other_can_and_is_then_repaired() {
 /// repair.
 #[test]
 fn a_corrupt_leader_sends_no_snapshot() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let options = Options::with_frequent_snapshots();
         let mut mesh = cluster_with_keys(options).await;
         let leader = mesh.leader().await;

@@ -21,7 +21,7 @@ async fn roles(mesh: &Mesh) -> (&Node, [&Node; 2]) {
 /// the followers have elected another leader, so the responses must not confirm a read.
 #[test]
 fn stale_responses_do_not_let_a_deposed_leader_serve_reads() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let election = Some([Duration::from_millis(600), Duration::from_millis(900)]);
         let options = Options {
             election,
@@ -89,7 +89,7 @@ fn stale_responses_do_not_let_a_deposed_leader_serve_reads() {
 /// after them.
 #[test]
 fn responses_to_earlier_heartbeats_confirm_no_read() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let options = Options {
             election: Some([TIMEOUT * 2, TIMEOUT * 3]),
             request: Some(Duration::from_secs(2)),
@@ -134,7 +134,7 @@ fn responses_to_earlier_heartbeats_confirm_no_read() {
 /// The log that openraft keeps for a slow follower would fill the leader's disk.
 #[test]
 fn the_log_is_purged_though_a_follower_is_slow() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let snapshots = SnapshotLimits {
             every_bytes: 2_000_000,
             keep_bytes: 2_000_000,

@@ -240,7 +240,7 @@ async fn cut_everywhere(past: &History) -> (usize, usize) {
 
 #[test]
 fn rejects_a_log_truncated_below_the_persisted_state() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let past = History::new(0).await;
         let (shorter, refused) = cut_everywhere(&past).await;
         assert!(shorter == 0 && refused > 100, "{shorter} {refused}");
@@ -249,7 +249,7 @@ fn rejects_a_log_truncated_below_the_persisted_state() {
 
 #[test]
 fn a_log_truncated_above_the_persisted_state_keeps_a_prefix() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let past = History::new(20).await;
         let (shorter, refused) = cut_everywhere(&past).await;
         assert!(shorter > 3 && refused > 10, "{shorter} {refused}");
@@ -259,7 +259,7 @@ fn a_log_truncated_above_the_persisted_state_keeps_a_prefix() {
 /// openraft alone would continue past the gap, and forget entries that this member acknowledged.
 #[test]
 fn a_node_whose_log_lacks_applied_entries_does_not_start_but_can_be_recovered() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let past = History::new(0).await;
         let dir = past.dir.path();
         let last = files(&dir.join("wal")).pop().unwrap();
@@ -307,7 +307,7 @@ fn damage_write(dir: &Path, step: usize) {
 
 #[test]
 fn recovery_replays_the_intact_entries_of_a_corrupt_log_and_counts_the_others() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let past = History::new(10).await;
         let dir = past.dir.path();
         let (index, image) = &past.steps[106];
@@ -352,7 +352,7 @@ fn forget_end(dir: &Path, newest: i64) {
 /// check can detect. The leader remembers that this member had them.
 #[test]
 fn a_follower_whose_disk_lost_the_end_of_its_log_receives_it_again() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3, Options::with_backend()).await;
         let follower = (mesh.leader().await + 1) % 3;
         mesh.put("a", "1").await;
@@ -415,7 +415,7 @@ async fn no_snapshot_due(mesh: &Mesh, index: usize) {
 /// A snapshot goes bad after it was verified, and another member needs it.
 #[test]
 fn an_unreadable_snapshot_is_replaced_when_a_member_needs_it() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let options = Options::with_frequent_snapshots();
         let mut mesh = Mesh::form(3, options).await;
         let leader = mesh.leader().await;
@@ -446,7 +446,7 @@ fn an_unreadable_snapshot_is_replaced_when_a_member_needs_it() {
 /// useless.
 #[test]
 fn a_corrupt_snapshot_from_the_leader_is_replaced_at_the_next_start() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let options = Options::with_frequent_snapshots();
         let mut mesh = Mesh::form(3, options).await;
         let leader = mesh.leader().await;
@@ -520,7 +520,7 @@ fn flip(dir: &Path, area: &str, random: &mut StdRng) -> String {
 
 #[test]
 fn flipped_bits_are_repaired_or_rejected_and_never_served() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let past = History::new(20).await;
         let first: u64 =
             std::env::var("SKEIN_SEED").map_or(1, |seed| seed.parse().expect("a number"));

@@ -9,7 +9,7 @@ use crate::harness::{MESH, Mesh, Node, Options, TIMEOUT};
 
 #[test]
 fn a_disk_failure_stops_the_store_and_is_reported() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1, Options::default()).await;
         let node = mesh.node(0);
         node.put("a", "1").await.unwrap();
@@ -42,7 +42,7 @@ fn a_disk_failure_stops_the_store_and_is_reported() {
 
 #[test]
 fn a_graceful_shutdown_is_not_reported_as_a_failure() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1, Options::default()).await;
         let node = mesh.node(0);
         node.put("a", "1").await.unwrap();
@@ -60,7 +60,7 @@ fn a_graceful_shutdown_is_not_reported_as_a_failure() {
 
 #[test]
 fn an_idle_leader_whose_disk_hangs_hands_over_and_counts_again_afterwards() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let options = Options {
             request: Some(Duration::from_secs(2)),
             ..Options::default()
@@ -98,7 +98,7 @@ fn an_idle_leader_whose_disk_hangs_hands_over_and_counts_again_afterwards() {
 #[test]
 fn an_idle_member_that_has_lost_its_log_stops_and_keeps_its_state() {
     for is_leader in [true, false] {
-        store_sim::run(1, async move {
+        store_sim::test(async move {
             let mesh = Mesh::form(3, Options::default()).await;
             mesh.put("a", "1").await;
             mesh.settle().await;
@@ -125,7 +125,7 @@ fn an_idle_member_that_has_lost_its_log_stops_and_keeps_its_state() {
 
 #[test]
 fn deleted_snapshots_are_replaced_before_a_restart_needs_them() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(1, Options::with_frequent_snapshots()).await;
         for number in 0..300 {
             mesh.put(&format!("key{number}"), "1").await;

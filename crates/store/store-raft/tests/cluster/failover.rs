@@ -11,7 +11,7 @@ use crate::harness::{CLOSED_PORT, Mesh, Options, TIMEOUT, id_of};
 
 #[test]
 fn a_killed_leader_is_replaced_without_losing_acknowledged_writes() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         // The election timeout is longer than the test, so only fast failover can replace the leader.
         let options = Options {
             election: Some([TIMEOUT * 2, TIMEOUT * 3]),
@@ -48,7 +48,7 @@ fn a_killed_leader_is_replaced_without_losing_acknowledged_writes() {
 
 #[test]
 fn a_successor_with_a_shorter_log_does_not_block_the_other() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let options = Options {
             election: Some([TIMEOUT * 2, TIMEOUT * 3]),
             ..Options::default()
@@ -81,7 +81,7 @@ fn a_successor_with_a_shorter_log_does_not_block_the_other() {
 
 #[test]
 fn a_restarted_node_does_not_fail_over_from_a_leader_it_never_heard() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3, Options::default()).await;
         mesh.put("a", "1").await;
         mesh.settle().await;
@@ -112,7 +112,7 @@ fn a_restarted_node_does_not_fail_over_from_a_leader_it_never_heard() {
 
 #[test]
 fn without_a_quorum_errors_are_clear_and_timely() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let request = Some(Duration::from_millis(1500));
         let mut mesh = Mesh::form(
             3,
@@ -158,7 +158,7 @@ fn without_a_quorum_errors_are_clear_and_timely() {
 
 #[test]
 fn a_node_that_returns_does_not_disturb_the_leader() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3, Options::default()).await;
         mesh.put("a", "1").await;
         let leader = mesh.leader().await;
@@ -177,7 +177,7 @@ fn a_node_that_returns_does_not_disturb_the_leader() {
 
 #[test]
 fn leadership_is_not_transferred_to_a_dead_member() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3, Options::default()).await;
         mesh.put("a", "1").await;
         mesh.settle().await;
@@ -202,7 +202,7 @@ fn leadership_is_not_transferred_to_a_dead_member() {
 
 #[test]
 fn leadership_is_not_moved_to_a_member_that_has_just_died() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         for loses_power in [false, true] {
             let mut mesh = Mesh::form(3, Options::default()).await;
             mesh.put("a", "1").await;
@@ -236,7 +236,7 @@ fn leadership_is_not_moved_to_a_member_that_has_just_died() {
 
 #[test]
 fn a_proposal_without_a_quorum_does_not_queue_behind_uncommitted_entries() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(2, Options::default()).await;
         mesh.put("a", "1").await;
         let leader = mesh.leader().await;

@@ -1,23 +1,18 @@
-//! The test harness: starts, kills and queries nodes.
+//! Nodes that serve only Raft, and the calls that the tests make on them.
 
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use lifecycle::ShutdownTrigger;
-use model::{MeshId, NodeId};
-use rpc::Services;
+use model::NodeId;
 use store_disk::{DataDir, WalOptions};
 use store_mvcc::{Command, Outcome, Proposal, PutOp};
-use store_raft::{Member, ProposeError, Role, SnapshotLimits, Store, StoreConfig, Timings};
-use store_sim::{Flow, Machine, network, until};
-use tempfile::TempDir;
+use store_raft::{Member, ProposeError, SnapshotLimits, StoreConfig, Timings};
+pub(crate) use store_sim::MESH;
+use store_sim::{Flow, Host, Machine, Node as _, Server, network, open_when_free, until};
 use tonic::transport::{Channel, Endpoint};
 
-pub(crate) const MESH: MeshId = MeshId(0x5ee);
-
-const PEER_PORT: u16 = 2380;
 /// A simulated address that refuses connections.
 pub(crate) const CLOSED_PORT: &str = "10.0.0.250:1";
 
@@ -26,7 +21,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running node.
 pub(crate) struct Node {
-    pub(crate) store: Store,
+    inner: Server,
     pub(crate) addr: SocketAddr,
     pub(crate) machine: Machine,
 }
@@ -61,14 +56,13 @@ impl Options {
         }
     }
 
-    fn config(&self, data: DataDir, machine: &Machine) -> StoreConfig {
+    fn config(&self, data: DataDir) -> StoreConfig {
         let mut timings = Timings::default();
         timings.request = self.request.unwrap_or(timings.request);
         if let Some(election) = self.election {
             [timings.election_min, timings.election_max] = election;
         }
         let wal = WalOptions {
-            disk: machine.disk(),
             segment_bytes: 256 * 1024,
             ..WalOptions::default()
         };
@@ -82,28 +76,24 @@ impl Options {
     }
 }
 
-impl Node {
-    /// Starts a node on a new machine.
-    pub(crate) async fn start(dir: &Path, options: &Options) -> Self {
-        Self::start_on(Machine::at_next_address(), dir, options).await
-    }
+impl store_sim::Node for Node {
+    type Options = Options;
 
-    async fn start_on(machine: Machine, dir: &Path, options: &Options) -> Self {
-        let data = until("the directory to be free", async || DataDir::open(dir).ok()).await;
-        let config = options.config(data, &machine);
-        let store = machine.spawn(Store::start(config)).await.unwrap().unwrap();
-        let (trigger, shutdown) = ShutdownTrigger::new();
-        let services = Arc::new(Services::default().with(store.peer_service()));
-        let serving = machine.serve(PEER_PORT, services, shutdown);
-        machine.spawn(async move {
-            let _trigger = trigger;
-            serving.await;
-        });
+    async fn start_on(host: &Host, data: DataDir, options: &Options) -> Self {
+        let mut inner = Server::start(host, options.config(data)).await.unwrap();
+        inner.serve_raft();
         Self {
-            store,
-            addr: machine.address(PEER_PORT),
-            machine,
+            addr: inner.peer,
+            machine: host.machine.clone().unwrap(),
+            inner,
         }
+    }
+}
+
+impl Node {
+    /// Starts a node on a new machine, outside any mesh.
+    pub(crate) async fn start(dir: &Path, options: &Options) -> Self {
+        Self::start_on(&Host::new("single"), open_when_free(dir).await, options).await
     }
 
     /// Drops all incoming connections. Peers can reconnect.
@@ -134,12 +124,7 @@ impl Node {
     }
 
     pub(crate) fn member(&self) -> Member {
-        Member {
-            id: self.store.id(),
-            name: format!("node-{}", self.addr.ip()),
-            peer_addr: self.addr.to_string(),
-            client_addr: self.addr.to_string(),
-        }
+        self.inner.member()
     }
 
     pub(crate) async fn put(&self, key: &str, value: &str) -> Result<Outcome, ProposeError> {
@@ -161,94 +146,55 @@ impl Node {
     }
 }
 
-impl Drop for Node {
-    /// As `kill -9` would: every task, connection and listener of the node is gone at once.
-    fn drop(&mut self) {
-        self.machine.kill();
+impl Deref for Node {
+    type Target = Server;
+
+    fn deref(&self) -> &Self::Target {
+        &self.inner
     }
 }
 
-/// A mesh whose nodes can be killed and started again on their directory and address.
-pub(crate) struct Mesh {
-    pub(crate) nodes: Vec<Option<Node>>,
-    dirs: Vec<TempDir>,
-    machines: Vec<Machine>,
-    /// Of the nodes that are started from now on.
-    pub(crate) options: Options,
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.inner.kill();
+    }
+}
+
+pub(crate) struct Mesh(store_sim::Mesh<Node>);
+
+impl Deref for Mesh {
+    type Target = store_sim::Mesh<Node>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl DerefMut for Mesh {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.0
+    }
 }
 
 impl Mesh {
-    /// Forms a mesh of `size` nodes.
     pub(crate) async fn form(size: usize, options: Options) -> Self {
-        let mesh = Self::unformed(size, options).await;
-        let members: Vec<Member> = mesh.running().map(Node::member).collect();
-        mesh.node(0).store.initialize(members, MESH).await.unwrap();
-        mesh.leader().await;
-        mesh
+        Self(store_sim::Mesh::form(size, options).await)
     }
 
-    /// Starts `size` nodes without forming a cluster.
     pub(crate) async fn unformed(size: usize, options: Options) -> Self {
-        let mut mesh = Self {
-            nodes: vec![],
-            dirs: vec![],
-            machines: vec![],
-            options,
-        };
-        for _ in 0..size {
-            mesh.add().await;
-        }
-        mesh
+        Self(store_sim::Mesh::unformed(size, options).await)
     }
 
-    /// Starts a node that is not a member yet. Returns its index.
     pub(crate) async fn add(&mut self) -> usize {
-        let dir = testkit::scratch_dir();
-        let node = Node::start(dir.path(), &self.options).await;
-        self.machines.push(node.machine.clone());
-        self.dirs.push(dir);
-        self.nodes.push(Some(node));
-        self.nodes.len() - 1
+        self.add_next().await
     }
 
-    pub(crate) fn node(&self, index: usize) -> &Node {
-        self.nodes[index].as_ref().expect("this node runs")
-    }
-
-    pub(crate) fn running(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().flatten()
-    }
-
-    pub(crate) fn dir(&self, index: usize) -> &Path {
-        self.dirs[index].path()
-    }
-
-    pub(crate) fn kill(&mut self, index: usize) {
-        self.nodes[index].take().expect("this node runs");
-    }
-
-    /// Starts a node on its directory, at another address.
     pub(crate) async fn restart_at_new_address(&mut self, index: usize) {
-        let node = Node::start(self.dirs[index].path(), &self.options).await;
-        self.machines[index] = node.machine.clone();
-        self.nodes[index] = Some(node);
+        self.start_again(index).await;
     }
 
     pub(crate) async fn restart(&mut self, index: usize) {
-        let machine = self.machines[index].clone();
-        let node = Node::start_on(machine, self.dirs[index].path(), &self.options).await;
-        self.nodes[index] = Some(node);
-    }
-
-    /// Waits for a leader with a quorum, and returns its index.
-    pub(crate) async fn leader(&self) -> usize {
-        until("a leader", async || {
-            self.nodes.iter().position(|node| {
-                let status = node.as_ref().map(|node| node.store.status());
-                status.is_some_and(|status| status.role == Role::Leader && status.quorum)
-            })
-        })
-        .await
+        self.start_in_place(index).await;
     }
 
     pub(crate) async fn leader_node(&self) -> &Node {

@@ -68,7 +68,7 @@ async fn until_all_have(mesh: &Mesh, image: &Image) {
 
 #[test]
 fn an_import_outlives_its_leader_and_reaches_a_late_member_in_a_snapshot() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3, Options::with_frequent_snapshots()).await;
         mesh.put("/skein/own", "v").await;
         begin(&mesh).await;
@@ -113,7 +113,7 @@ fn an_import_outlives_its_leader_and_reaches_a_late_member_in_a_snapshot() {
 
 #[test]
 fn the_backend_gets_all_imported_keys() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(1, Options::with_backend()).await;
         let restart = async |mesh: &mut Mesh| {
             let image = mesh.node(0).store.image();

@@ -53,7 +53,7 @@ fn sorted<const N: usize>(mut ids: [NodeId; N]) -> Vec<NodeId> {
 
 #[test]
 fn an_interrupted_change_can_be_finished() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (mesh, ids) = mesh(1).await;
         let store = &mesh.leader_node().await.store;
         interrupted(store, ids[2], ids[3]).await;
@@ -73,7 +73,7 @@ fn an_interrupted_change_can_be_finished() {
 
 #[test]
 fn a_later_change_preserves_an_interrupted_one() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (mesh, ids) = mesh(2).await;
         let store = &mesh.leader_node().await.store;
         interrupted(store, ids[2], ids[3]).await;
@@ -89,7 +89,7 @@ fn a_later_change_preserves_an_interrupted_one() {
 
 #[test]
 fn a_change_that_the_next_leader_can_finish_is_not_reported_as_rejected() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (mesh, ids) = mesh(1).await;
         let store = &mesh.leader_node().await.store;
         let mut change = pin!(store.replace_voter(ids[2], ids[3]));

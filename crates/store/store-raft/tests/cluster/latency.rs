@@ -61,7 +61,7 @@ async fn fail_over(mesh: &mut Mesh, kill: fn(&Machine)) {
 
 #[test]
 fn long_round_trips_cause_no_election_and_fail_no_request() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = distant_mesh().await;
         let leader = mesh.leader_node().await;
         let term = leader.store.status().term;
@@ -87,7 +87,7 @@ fn long_round_trips_cause_no_election_and_fail_no_request() {
 
 #[test]
 fn a_dead_leader_is_replaced_over_long_round_trips() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = distant_mesh().await;
         // Nothing refuses connections, so only its silence shows that it is gone.
         fail_over(&mut mesh, Machine::cut_power).await;
@@ -96,7 +96,7 @@ fn a_dead_leader_is_replaced_over_long_round_trips() {
 
 #[test]
 fn leadership_is_transferred_over_long_round_trips() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = distant_mesh().await;
         let leader = mesh.leader().await;
         let (old, new) = (mesh.node(leader), mesh.node((leader + 1) % 3));
@@ -125,7 +125,7 @@ async fn mesh_on_slow_disks(size: usize, fsync: Duration) -> Mesh {
 
 #[test]
 fn slow_disks_cause_no_election_and_fail_no_request() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = mesh_on_slow_disks(3, FSYNC).await;
         let leader = mesh.leader_node().await;
         let term = leader.store.status().term;
@@ -147,21 +147,21 @@ fn slow_disks_cause_no_election_and_fail_no_request() {
 
 #[test]
 fn a_dead_leader_is_replaced_on_slow_disks() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         fail_over(&mut mesh_on_slow_disks(3, FSYNC).await, Machine::kill).await;
     });
 }
 
 #[test]
 fn a_dead_leader_of_five_is_replaced_on_slow_disks() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         fail_over(&mut mesh_on_slow_disks(5, FSYNC).await, Machine::kill).await;
     });
 }
 
 #[test]
 fn a_dead_leader_is_replaced_over_long_round_trips_on_slow_disks() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = distant_mesh().await;
         slow_down_disks(&mesh, FSYNC);
         fail_over(&mut mesh, Machine::cut_power).await;
@@ -170,7 +170,7 @@ fn a_dead_leader_is_replaced_over_long_round_trips_on_slow_disks() {
 
 #[test]
 fn a_dead_leader_is_replaced_when_a_sync_outlasts_the_election_timeout() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         for fsync in [1_200, 2_000].map(Duration::from_millis) {
             for kill in [Machine::kill, Machine::cut_power] {
                 fail_over(&mut mesh_on_slow_disks(3, fsync).await, kill).await;

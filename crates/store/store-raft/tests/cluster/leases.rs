@@ -68,7 +68,7 @@ async fn image(mesh: &Mesh, index: usize) -> Image {
 
 #[test]
 fn leases_survive_crashes_and_graceful_restarts() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(1, frequent_snapshots()).await;
         live(&mesh, 6).await;
         let before = image(&mesh, 0).await;
@@ -102,7 +102,7 @@ async fn live_on(mesh: &Mesh) {
 
 #[test]
 fn a_node_far_behind_gets_the_leases_with_the_snapshot() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3, frequent_snapshots()).await;
         mesh.put("a", "1").await;
         mesh.settle().await;

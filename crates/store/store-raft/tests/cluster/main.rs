@@ -1,4 +1,4 @@
-//! Cluster tests on simulated machines. Node ids and election timeouts differ from run to run.
+//! Cluster tests on simulated machines. Each run has a new seed, which a failure prints.
 
 #[cfg(test)]
 mod bootstrap;
@@ -30,6 +30,8 @@ mod leases;
 mod peers;
 #[cfg(test)]
 mod real_sockets;
+#[cfg(test)]
+mod regressions;
 #[cfg(test)]
 mod restart;
 #[cfg(test)]

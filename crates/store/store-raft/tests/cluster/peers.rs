@@ -7,7 +7,7 @@ use crate::harness::{Mesh, Options, id_of};
 
 #[test]
 fn traffic_and_failures_are_counted_for_each_peer() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3, Options::default()).await;
         let value = "v".repeat(100_000);
         mesh.put("k", &value).await;
@@ -50,7 +50,7 @@ fn traffic_and_failures_are_counted_for_each_peer() {
 
 #[test]
 fn an_isolated_follower_cannot_depose_the_leader() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3, Options::default()).await;
         mesh.put("a", "1").await;
         mesh.settle().await;
@@ -84,7 +84,7 @@ fn an_isolated_follower_cannot_depose_the_leader() {
 
 #[test]
 fn a_follower_reports_no_quorum_while_its_leader_has_none() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(4, Options::default()).await;
         mesh.put("a", "1").await;
         mesh.settle().await;

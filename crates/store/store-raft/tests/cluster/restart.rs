@@ -2,10 +2,11 @@
 
 use std::fs;
 
-use store_raft::{RecoverySource, SnapshotLimits};
-use store_sim::until;
+use store_disk::DataDir;
+use store_raft::{RecoverySource, SnapshotLimits, StoreConfig};
+use store_sim::{Host, Server, until};
 
-use crate::harness::{Mesh, Options};
+use crate::harness::{MESH, Mesh, Options};
 
 fn frequent_snapshots() -> Options {
     let snapshots = SnapshotLimits {
@@ -21,7 +22,7 @@ fn frequent_snapshots() -> Options {
 
 #[test]
 fn the_log_is_bounded_in_bytes_too() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let snapshots = SnapshotLimits {
             every_bytes: 500_000,
             keep_bytes: 100_000,
@@ -47,7 +48,7 @@ fn the_log_is_bounded_in_bytes_too() {
 
 #[test]
 fn a_single_node_restarts() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(1, Options::with_backend()).await;
         for n in 0..100 {
             mesh.put(&format!("k{n}"), "v").await;
@@ -67,7 +68,7 @@ fn a_single_node_restarts() {
 
 #[test]
 fn all_nodes_restart_at_once() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3, frequent_snapshots()).await;
         for n in 0..130 {
             mesh.put(&format!("k{n}"), "v").await;
@@ -89,7 +90,7 @@ fn all_nodes_restart_at_once() {
 
 #[test]
 fn a_node_far_behind_gets_a_snapshot() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3, frequent_snapshots()).await;
         mesh.put("a", "1").await;
         mesh.settle().await;
@@ -122,7 +123,7 @@ fn a_node_far_behind_gets_a_snapshot() {
 
 #[test]
 fn a_missing_or_corrupt_backend_is_rebuilt_from_the_snapshot_and_log() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(1, frequent_snapshots()).await;
         for n in 0..120 {
             mesh.put(&format!("k{n}"), "v").await;
@@ -177,7 +178,7 @@ fn a_missing_or_corrupt_backend_is_rebuilt_from_the_snapshot_and_log() {
 
 #[test]
 fn a_backend_older_than_the_snapshot_catches_up() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(1, frequent_snapshots()).await;
         for n in 0..20 {
             mesh.put(&format!("k{n}"), "old").await;
@@ -237,7 +238,7 @@ pub(crate) async fn restart_gracefully(mesh: &mut Mesh, index: u64) {
 
 async fn until_free(mesh: &Mesh) {
     until("the directory to be free", async || {
-        store_disk::DataDir::open(mesh.dir(0)).ok()
+        DataDir::open(mesh.dir(0)).ok()
     })
     .await;
 }
@@ -262,8 +263,8 @@ async fn corrupt_backend(mesh: &Mesh) {
 }
 
 #[test]
-fn each_change_reaches_the_backend_without_a_shutdown_and_is_timed() {
-    store_sim::run(1, async {
+fn each_change_reaches_the_backend_without_a_shutdown() {
+    store_sim::test(async {
         let mesh = Mesh::form(1, Options::with_backend()).await;
         let times = || mesh.node(0).store.commit_times();
         for _ in 0..3 {
@@ -274,6 +275,20 @@ fn each_change_reaches_the_backend_without_a_shutdown_and_is_timed() {
             })
             .await;
         }
-        assert!(times().seconds() > 0.0);
     });
+}
+
+/// Not simulated, because a commit takes no virtual time.
+#[tokio::test]
+async fn a_commit_to_the_backend_is_timed() {
+    let dir = testkit::scratch_dir();
+    let config = StoreConfig::new(DataDir::open(dir.path()).unwrap());
+    let server = Server::start(&Host::new("single"), config).await.unwrap();
+    let (store, members) = (&server.store, vec![server.member()]);
+    store.initialize(members, MESH).await.unwrap();
+    until("a timed commit", async || {
+        (store.commit_times().seconds() > 0.0).then_some(())
+    })
+    .await;
+    store.shutdown().await;
 }

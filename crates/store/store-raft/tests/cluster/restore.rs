@@ -52,7 +52,7 @@ async fn fill(node: &Node) {
 
 #[test]
 fn a_restored_cluster_has_all_data_and_accepts_writes() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let temp = testkit::scratch_dir();
         let options = Options::with_backend();
         let node = single_node(&temp.path().join("old"), &options).await;
@@ -101,7 +101,7 @@ fn a_restored_cluster_has_all_data_and_accepts_writes() {
 
 #[test]
 fn a_revision_bump_keeps_the_keys_and_drops_the_history() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let temp = testkit::scratch_dir();
         let options = Options::with_backend();
         let node = single_node(&temp.path().join("old"), &options).await;
@@ -136,7 +136,7 @@ fn a_revision_bump_keeps_the_keys_and_drops_the_history() {
 
 #[test]
 fn a_corrupt_archive_is_rejected_before_the_directory_is_touched() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let temp = testkit::scratch_dir();
         let node = single_node(&temp.path().join("old"), &Options::with_backend()).await;
         fill(&node).await;
@@ -153,7 +153,7 @@ fn a_corrupt_archive_is_rejected_before_the_directory_is_touched() {
 
 #[test]
 fn recovery_keeps_everything_in_the_log() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let temp = testkit::scratch_dir();
         let (options, dir) = (Options::with_backend(), temp.path().join("old"));
         let node = single_node(&dir, &options).await;
@@ -188,7 +188,7 @@ fn recovery_keeps_everything_in_the_log() {
 
 #[test]
 fn a_directory_without_a_member_has_nothing_to_recover() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let temp = tempfile::tempdir().unwrap();
         let nothing = SurvivingState::open(temp.path()).unwrap_err();
         assert!(nothing.to_string().contains("nothing to recover"));
@@ -201,7 +201,7 @@ fn a_directory_without_a_member_has_nothing_to_recover() {
 
 #[test]
 fn an_uncommitted_entry_is_reported_and_applied() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let options = Options {
             request: Some(std::time::Duration::from_secs(1)),
             ..Options::with_backend()

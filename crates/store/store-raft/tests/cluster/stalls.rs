@@ -63,7 +63,7 @@ async fn recovers_without_an_election(mesh: &Mesh, term: u64) {
 
 #[test]
 fn a_stall_of_all_disks_only_delays_writes() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (mesh, term) = settled_mesh().await;
         let leader = mesh.leader_node().await;
         for stall in [2, 3, 4, 6].map(Duration::from_secs) {
@@ -85,7 +85,7 @@ fn a_stall_of_all_disks_only_delays_writes() {
 
 #[test]
 fn a_long_stall_of_all_disks_is_reported_and_causes_no_election() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         for is_idle in [false, true] {
             let (mesh, term) = settled_mesh().await;
             let leader = mesh.leader_node().await;
@@ -108,7 +108,7 @@ fn a_long_stall_of_all_disks_is_reported_and_causes_no_election() {
 
 #[test]
 fn a_leader_reports_a_stall_of_both_followers() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         for is_idle in [false, true] {
             let (mesh, term) = settled_mesh().await;
             let leader = mesh.leader_node().await;
@@ -132,7 +132,7 @@ fn a_leader_reports_a_stall_of_both_followers() {
 /// The follower that still hears the leader rejects the other's campaigns, and nothing can commit.
 #[test]
 fn a_leader_whose_disk_hangs_hands_over_although_it_reaches_only_one_follower() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (mesh, term) = settled_mesh().await;
         let index = mesh.leader().await;
         let (leader, cut_off) = (mesh.node(index), mesh.node((index + 1) % 3));
@@ -156,7 +156,7 @@ fn a_leader_whose_disk_hangs_stays_if_the_others_are_no_working_majority() {
     // The other follower learns of a crash only after some seconds.
     let crashes = (0..10).map(|step| Some(Duration::from_millis(step * 500)));
     for crash_after in crashes.chain([None]) {
-        store_sim::run(1, async {
+        store_sim::test(async {
             let (mut mesh, term) = settled_mesh().await;
             let index = mesh.leader().await;
             let other = (index + 1) % 3;

@@ -41,7 +41,7 @@ fn txn(puts: &[(&str, &str)]) -> TxnRequest {
 
 #[test]
 fn a_rejected_change_leaves_the_store_unchanged() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let mut kv = node.kv();
@@ -77,7 +77,7 @@ fn a_rejected_change_leaves_the_store_unchanged() {
 
 #[test]
 fn a_compare_with_a_secret_is_rejected_before_it_is_forwarded() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(2).await;
         let (leader, follower) = (mesh.leader().await, mesh.follower().await);
         let compare = Compare {
@@ -102,7 +102,7 @@ fn a_compare_with_a_secret_is_rejected_before_it_is_forwarded() {
 
 #[test]
 fn accepted_changes_advance_the_config_revision_through_every_api() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let mut kv = node.kv();
@@ -146,7 +146,7 @@ fn accepted_changes_advance_the_config_revision_through_every_api() {
 
 #[test]
 fn concurrent_changes_all_succeed() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let mut writers = JoinSet::new();
@@ -241,7 +241,7 @@ async fn a_change_fails_as_not_proposed_if_the_config_keeps_changing() {
 
 #[test]
 fn a_panic_in_admission_rejects_the_change_and_the_queue_continues() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let panics = Arc::new(std::sync::atomic::AtomicBool::new(true));

@@ -41,7 +41,7 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, Status>, expected: &Stat
 
 #[test]
 fn nospace_rejects_puts_on_every_node_until_it_is_cleared() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let follower = mesh.follower().await;
         let raised = AlarmMember {
@@ -76,7 +76,7 @@ fn nospace_rejects_puts_on_every_node_until_it_is_cleared() {
 
 #[test]
 fn corrupt_rejects_reads_and_writes_even_after_a_restart() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form_with_backend(1).await;
         let node = mesh.node(0);
         let none = AlarmMember::default();

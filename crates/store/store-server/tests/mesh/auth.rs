@@ -190,7 +190,7 @@ pub(crate) async fn call_with(
 
 #[test]
 fn every_method_requires_authentication() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let (_, ann) = enable_auth(node).await;
@@ -254,7 +254,7 @@ pub(crate) fn methods() -> Vec<String> {
 
 #[test]
 fn key_permissions_apply_on_every_node() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let (root, ann) = enable_auth(mesh.node(0)).await;
         let (root, ann) = (&*root, &*ann);
@@ -318,7 +318,7 @@ fn key_permissions_apply_on_every_node() {
 
 #[test]
 fn every_key_of_a_transaction_is_authorized_on_every_node() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let (root, ann) = enable_auth(mesh.node(0)).await;
         let ann = &*ann;
@@ -355,7 +355,7 @@ fn every_key_of_a_transaction_is_authorized_on_every_node() {
 
 #[test]
 fn cluster_and_maintenance_calls_require_a_user_or_root() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let (root, ann) = enable_auth(node).await;
@@ -402,7 +402,7 @@ fn cluster_and_maintenance_calls_require_a_user_or_root() {
 
 #[test]
 fn leases_locks_and_elections_need_the_permissions_of_their_keys() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let (root, ann) = enable_auth(node).await;
@@ -472,7 +472,7 @@ fn leases_locks_and_elections_need_the_permissions_of_their_keys() {
 
 #[test]
 fn a_token_is_valid_on_every_node_and_survives_a_leader_failure() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let leader = mesh.leader().await;
         let (_, ann) = enable_auth(mesh.node(leader)).await;
@@ -498,7 +498,7 @@ fn a_token_is_valid_on_every_node_and_survives_a_leader_failure() {
 
 #[test]
 fn users_and_tokens_survive_a_restart() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form_with_backend(1).await;
         let (root, ann) = enable_auth(mesh.node(0)).await;
         mesh.node(0)
@@ -524,7 +524,7 @@ fn users_and_tokens_survive_a_restart() {
 
 #[test]
 fn unused_tokens_expire() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let limits = Limits {
             auth_token_ttl: Duration::from_millis(600),
             ..Limits::default()
@@ -545,7 +545,7 @@ fn unused_tokens_expire() {
 
 #[test]
 fn a_password_change_or_re_enabling_auth_invalidates_tokens() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let (root, ann) = enable_auth(node).await;
@@ -595,7 +595,7 @@ fn a_password_change_or_re_enabling_auth_invalidates_tokens() {
 
 #[test]
 fn no_write_succeeds_after_a_revocation_is_acknowledged() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Arc::new(Mesh::form(3).await);
         let (root, ann) = enable_auth(mesh.node(0)).await;
         let revoked = Arc::new(AtomicBool::new(false));
@@ -647,7 +647,7 @@ fn no_write_succeeds_after_a_revocation_is_acknowledged() {
 
 #[test]
 fn revoking_a_permission_cancels_watches_on_every_node() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let (root, ann) = enable_auth(mesh.node(0)).await;
         let create = |key: &'static str| WatchRequest {
@@ -699,7 +699,7 @@ fn revoking_a_permission_cancels_watches_on_every_node() {
 
 #[test]
 fn users_and_roles_are_visible_to_root_and_to_their_owners() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let refused = auth(node).auth_enable(AuthEnableRequest {}).await;
@@ -762,7 +762,7 @@ fn users_and_roles_are_visible_to_root_and_to_their_owners() {
 
 #[test]
 fn rejects_invalid_logins_users_and_permissions() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let (root, _) = enable_auth(node).await;

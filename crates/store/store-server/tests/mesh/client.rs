@@ -57,7 +57,7 @@ fn watch_of(key: &'static str) -> WatchCreateRequest {
 
 #[test]
 fn a_large_prefix_is_followed_in_whole_transactions_through_a_failover() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let leader = mesh.leader().await;
         let client = mesh.client(leader);
@@ -94,7 +94,7 @@ fn a_large_prefix_is_followed_in_whole_transactions_through_a_failover() {
 
 #[test]
 fn the_last_good_value_outlasts_bad_keys_and_an_outage() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(1).await;
         let (client, dir) = (mesh.client(0), testkit::scratch_dir());
         let (path, reports) = (
@@ -143,7 +143,7 @@ fn the_last_good_value_outlasts_bad_keys_and_an_outage() {
 
 #[test]
 fn a_revert_ends_a_watch_and_a_followed_prefix_is_read_again() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         // Both have the same mesh id, so the second looks like the first after a revert.
         let (mut ahead, behind) = (Mesh::form(1).await, Mesh::form(1).await);
         behind.client(0).keys().put("a/old", "1").await.unwrap();
@@ -171,7 +171,7 @@ fn a_revert_ends_a_watch_and_a_followed_prefix_is_read_again() {
 
 #[test]
 fn a_feed_reads_again_after_a_compaction() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let client = mesh.client(0);
         let options = FeedOptions {
@@ -189,7 +189,7 @@ fn a_feed_reads_again_after_a_compaction() {
 
 #[test]
 fn a_quiet_feed_outlasts_a_compaction_and_does_not_report_a_failover() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let leader = mesh.leader().await;
         let client = mesh.client(leader);
@@ -208,7 +208,7 @@ fn a_quiet_feed_outlasts_a_compaction_and_does_not_report_a_failover() {
 
 #[test]
 fn a_followed_prefix_and_a_lock_outlast_their_tokens() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let limits = Limits {
             auth_token_ttl: Duration::from_secs(2),
             ..Limits::default()
@@ -257,7 +257,7 @@ fn leases_and_locks_survive_the_failure_of_any_server() {
     for fault in ["kill", "freeze", "isolate"] {
         // The client's server and the failed one, counted from the leader.
         for (first, victim) in [(0, 0), (1, 0), (1, 1)] {
-            store_sim::run(1, Box::pin(survive(fault, first, victim)));
+            store_sim::test(Box::pin(survive(fault, first, victim)));
         }
     }
 }
@@ -302,7 +302,7 @@ async fn survive(fault: &str, first: usize, victim: usize) {
 
 #[test]
 fn a_holder_that_is_cut_off_knows_before_the_lock_passes_on() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let (leader, follower) = (mesh.leader().await, mesh.follower().await);
         let endpoint = mesh.node(follower).client.to_string();
@@ -323,7 +323,7 @@ fn a_holder_that_is_cut_off_knows_before_the_lock_passes_on() {
 
 #[test]
 fn a_lock_passes_on_when_it_is_dropped_deleted_or_released() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let client = mesh.client(0);
         let acquire = || timeout(TTL, client.lock("l").ttl(100 * TTL));
@@ -350,7 +350,7 @@ fn a_lock_passes_on_when_it_is_dropped_deleted_or_released() {
 
 #[test]
 fn text_values_include_the_keys_that_are_named_after_their_lease() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let client = mesh.client(0);
         let lock = client.lock("a/job").await.unwrap();
@@ -369,7 +369,7 @@ fn text_values_include_the_keys_that_are_named_after_their_lease() {
 
 #[test]
 fn a_lock_neither_breaks_nor_wakes_the_json_values_around_it() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let client = mesh.client(0);
         let written = client.keys().put("a/n", "1").await.unwrap();
@@ -391,7 +391,7 @@ fn a_lock_neither_breaks_nor_wakes_the_json_values_around_it() {
 
 #[test]
 fn one_key_is_followed_without_the_keys_that_start_with_it() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let client = mesh.client(0);
         let keys = client.keys();
@@ -411,7 +411,7 @@ fn one_key_is_followed_without_the_keys_that_start_with_it() {
 
 #[test]
 fn a_cache_does_not_start_a_program_of_another_mesh() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (mut first, mut second) = (Mesh::form(1).await, Mesh::form(1).await);
         let (own, other, dir) = (first.client(0), second.client(0), testkit::scratch_dir());
         let follow = |client: &Client| client.follow::<Numbers>("a/").cache(dir.path().join("a"));
@@ -427,7 +427,7 @@ fn a_cache_does_not_start_a_program_of_another_mesh() {
 
 #[test]
 fn a_put_can_have_a_condition_and_a_ttl() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let client = mesh.client(0);
         let put = |value| client.keys().put_with("k", value);
@@ -449,7 +449,7 @@ fn a_put_can_have_a_condition_and_a_ttl() {
 
 #[test]
 fn try_lock_leaves_the_queue_and_never_calls_a_free_lock_busy() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let client = mesh.client(0);
         let held = client.try_lock("l").await.unwrap().expect("it is free");

@@ -52,7 +52,7 @@ async fn alarms(node: &Node) -> Vec<AlarmMember> {
 
 #[test]
 fn a_corrupt_node_serves_nothing_from_its_state() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = corrupt_node().await;
         let node = mesh.node(0);
         let mut kv = node.kv();
@@ -90,7 +90,7 @@ fn a_corrupt_node_serves_nothing_from_its_state() {
 
 #[test]
 fn a_corrupt_node_reports_it_in_status_and_alarms() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = corrupt_node().await;
         let node = mesh.node(0);
         let mut maintenance = MaintenanceClient::new(node.channel());

@@ -61,7 +61,7 @@ impl DelayedCalls {
 
 #[test]
 fn a_call_started_before_auth_was_enabled_is_rejected() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let mut paths = methods();
@@ -82,7 +82,7 @@ fn a_call_started_before_auth_was_enabled_is_rejected() {
 
 #[test]
 fn a_call_started_as_root_is_rejected_after_the_role_is_revoked() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let (root, ann) = enable_auth(node).await;

@@ -40,7 +40,7 @@ fn assert_same(got: &Status, expected: &Status) {
 
 #[test]
 fn put_get_delete_and_their_headers() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let mut kv = node.kv();
@@ -98,7 +98,7 @@ fn put_get_delete_and_their_headers() {
 
 #[test]
 fn transactions_compare_and_nest() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let mut kv = mesh.node(0).kv();
         let absent = Compare {
@@ -153,7 +153,7 @@ fn transactions_compare_and_nest() {
 
 #[test]
 fn invalid_puts_get_etcds_errors_and_are_not_proposed() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let mut kv = mesh.node(0).kv();
         let puts = [
@@ -188,7 +188,7 @@ fn invalid_puts_get_etcds_errors_and_are_not_proposed() {
 
 #[test]
 fn invalid_transactions_and_unknown_keys_get_etcds_errors() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let mut kv = mesh.node(0).kv();
         let twice = vec![
@@ -247,7 +247,7 @@ fn invalid_transactions_and_unknown_keys_get_etcds_errors() {
 
 #[test]
 fn compacted_and_future_revisions_are_errors() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let mut kv = mesh.node(0).kv();
         for _ in 0..4 {
@@ -281,7 +281,7 @@ fn compacted_and_future_revisions_are_errors() {
 
 #[test]
 fn a_streamed_range_returns_the_range_in_chunks() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let mut kv = mesh.node(0).kv();
         let value = "x".repeat(20_000);
@@ -347,7 +347,7 @@ fn a_streamed_range_returns_the_range_in_chunks() {
 
 #[test]
 fn member_list_status_and_hashes() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         node.kv().put(put("a", "v")).await.unwrap();
@@ -414,7 +414,7 @@ fn member_list_status_and_hashes() {
 
 #[test]
 fn the_health_service_follows_the_grpc_protocol() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let mut raw = tonic::client::Grpc::new(mesh.node(0).channel());
         // These types have the same encoding as the health messages: a string and a number in field 1.
@@ -452,7 +452,7 @@ fn the_health_service_follows_the_grpc_protocol() {
 
 #[test]
 fn a_health_watch_does_not_delay_shutdown() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let mut raw = tonic::client::Grpc::new(mesh.node(0).channel());
         let codec = tonic_prost::ProstCodec::<AuthRoleAddRequest, LeaseGrantRequest>::default();
@@ -474,7 +474,7 @@ fn a_health_watch_does_not_delay_shutdown() {
 
 #[test]
 fn garbage_fails_only_its_own_request_or_connection() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let mut kv = node.kv();

@@ -57,7 +57,7 @@ fn set_peer_flows(mesh: &Mesh, index: usize, flow: Flow) {
 
 #[test]
 fn a_repeated_id_gets_the_first_response_on_every_node() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         mesh.client(0).put(put("b/k", "before")).await.unwrap();
         let id = new_id(mesh.node(0)).await;
@@ -80,7 +80,7 @@ fn a_repeated_id_gets_the_first_response_on_every_node() {
 
 #[test]
 fn a_cancelled_expired_or_malformed_id_writes_nothing() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let id = new_id(node).await;
@@ -106,7 +106,7 @@ fn a_cancelled_expired_or_malformed_id_writes_nothing() {
 
 #[test]
 fn an_id_belongs_to_its_user() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let (root, ann) = enable_auth(node).await;
@@ -125,7 +125,7 @@ fn an_id_belongs_to_its_user() {
 #[test]
 fn a_follower_retries_for_a_plain_client() {
     for was_applied in [false, true] {
-        store_sim::run(1, async {
+        store_sim::test(async {
             let mut mesh = Mesh::form(3).await;
             let (leader, follower) = (mesh.leader().await, mesh.follower().await);
             new_id(mesh.node(follower)).await;
@@ -157,7 +157,7 @@ fn a_follower_retries_for_a_plain_client() {
 #[test]
 fn the_client_leaves_a_frozen_or_isolated_leader_within_a_commands_timeout() {
     for is_frozen in [false, true] {
-        store_sim::run(1, async {
+        store_sim::test(async {
             let mesh = Mesh::form(3).await;
             let leader = mesh.leader().await;
             new_id(mesh.node(leader)).await;

@@ -22,7 +22,7 @@ use crate::harness::{Mesh, channel_to, get, put};
 
 #[test]
 fn a_write_on_any_node_is_immediately_readable_on_every_node() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         for (round, writer) in mesh.running().enumerate() {
             for n in 0..20 {
@@ -51,7 +51,7 @@ fn a_write_on_any_node_is_immediately_readable_on_every_node() {
 
 #[test]
 fn concurrent_clients_of_a_follower_read_their_own_writes() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let follower = mesh.node(mesh.follower().await);
         let mut clients = tokio::task::JoinSet::new();
@@ -74,7 +74,7 @@ fn concurrent_clients_of_a_follower_read_their_own_writes() {
 
 #[test]
 fn a_follower_applies_a_forwarded_write_before_it_responds() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let follower = mesh.node(mesh.follower().await);
         let mut kv = follower.kv();
@@ -91,7 +91,7 @@ fn a_follower_applies_a_forwarded_write_before_it_responds() {
 
 #[test]
 fn a_lagging_node_waits_for_the_requested_revision() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let (late, revision) = mesh.lagging_follower().await;
         let mut kv = mesh.node(late).kv();
@@ -119,7 +119,7 @@ fn a_lagging_node_waits_for_the_requested_revision() {
 
 #[test]
 fn the_leader_admits_forwarded_config_changes() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let (leader, follower) = (
             mesh.node(mesh.leader().await),
@@ -163,7 +163,7 @@ fn the_leader_admits_forwarded_config_changes() {
 
 #[test]
 fn writes_continue_after_the_leader_is_killed_and_none_is_lost() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let leader = mesh.leader().await;
         let client = mesh.client((leader + 1) % 3);
@@ -202,7 +202,7 @@ fn writes_continue_after_the_leader_is_killed_and_none_is_lost() {
 
 #[test]
 fn without_quorum_requests_fail_in_time_as_not_proposed() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let limits = Limits {
             request_deadline: Duration::from_secs(1),
             leader_wait: Duration::from_secs(1),
@@ -251,7 +251,7 @@ fn without_quorum_requests_fail_in_time_as_not_proposed() {
 
 #[test]
 fn the_forward_service_checks_the_mesh_and_redirects_to_the_leader() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let (leader, follower) = (
             mesh.node(mesh.leader().await),
@@ -303,7 +303,7 @@ fn the_forward_service_checks_the_mesh_and_redirects_to_the_leader() {
 
 #[test]
 fn every_node_rejects_an_oversized_proposal_immediately() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(2).await;
         let put = PutOp::new("k", vec![0; store_raft::PROPOSAL_BYTES_MAX]);
         for node in mesh.running() {
@@ -324,7 +324,7 @@ fn every_node_rejects_an_oversized_proposal_immediately() {
 /// Reads share a call to the leader, which must be dropped with the last of them.
 #[test]
 fn a_cancelled_read_does_not_keep_the_store_open() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(2).await;
         let follower = mesh.follower().await;
         let server = &mesh.node(follower).server;
@@ -366,7 +366,7 @@ async fn proposed_of(writes: &Writer, command: Command, leader_wait: Duration) -
 /// A compaction runs in steps, and the leader may have committed some before it failed.
 #[test]
 fn an_interrupted_compaction_is_never_reported_as_not_proposed() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (soon, late) = (Duration::from_millis(10), Duration::from_secs(30));
         let mut mesh = Mesh::form(2).await;
         let (leader, follower) = lose_quorum(&mut mesh).await;
@@ -403,7 +403,7 @@ fn an_interrupted_compaction_is_never_reported_as_not_proposed() {
 
 #[test]
 fn an_interrupted_compaction_is_unknown_when_the_node_stops() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let late = Duration::from_secs(30);
         let mut mesh = Mesh::form(2).await;
         let (leader, _) = lose_quorum(&mut mesh).await;

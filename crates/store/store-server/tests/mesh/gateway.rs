@@ -100,7 +100,7 @@ fn text(value: &Value) -> &str {
 
 #[test]
 fn keys_are_written_and_read_on_any_node() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let (leader, follower) = (mesh.leader().await, mesh.follower().await);
         let (leader, follower) = (mesh.node(leader), mesh.node(follower));
@@ -169,7 +169,7 @@ fn keys_are_written_and_read_on_any_node() {
 
 #[test]
 fn errors_match_etcds() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         node.kv().put(put("a", "1")).await.unwrap();
@@ -238,7 +238,7 @@ fn errors_match_etcds() {
 
 #[test]
 fn rejects_unknown_paths_wrong_methods_and_web_pages() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         for path in [
@@ -286,7 +286,7 @@ fn rejects_unknown_paths_wrong_methods_and_web_pages() {
 /// message.
 #[test]
 fn a_request_that_a_web_page_can_send_reaches_no_grpc_service() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let put = "\0\0\0\0\x06\x0a\x01a\x12\x01x";
@@ -304,7 +304,7 @@ fn a_request_that_a_web_page_can_send_reaches_no_grpc_service() {
 
 #[test]
 fn a_watch_continues_during_and_after_its_request_body() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let create = r#"{"create_request":{"key":"YQ==","start_revision":"1"}}"#;
@@ -360,7 +360,7 @@ fn a_watch_continues_during_and_after_its_request_body() {
 
 #[test]
 fn serves_json_over_http2() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let mut channel = mesh.node(0).channel();
         std::future::poll_fn(|context| channel.poll_ready(context))
@@ -389,7 +389,7 @@ fn serves_json_over_http2() {
 
 #[test]
 fn http_pages_match_etcds() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let pages = [
@@ -447,7 +447,7 @@ fn http_pages_match_etcds() {
 
 #[test]
 fn without_quorum_a_node_is_live_but_not_ready() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let limits = Limits {
             leader_wait: Duration::from_millis(200),
             ..Limits::default()
@@ -506,7 +506,7 @@ fn without_quorum_a_node_is_live_but_not_ready() {
 
 #[test]
 fn garbage_closes_only_its_own_connection() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let garbage: [&[u8]; 5] = [

@@ -1,38 +1,32 @@
-//! Starts and kills nodes, with fake admission and gossip.
+//! Nodes with fake admission and gossip, and the calls that the tests make on them.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use lifecycle::{Shutdown, ShutdownTrigger};
-use model::{CONFIG_PREFIX, MeshId, NodeId, Version};
+use model::{CONFIG_PREFIX, NodeId, Version};
 use parking_lot::Mutex;
-use rpc::{Answering, Call, Handler, MessageLimits, Port, Protocols, Service, Services};
+use rpc::{Answering, Call, MessageLimits, Service, Services};
 use serde_json::Value;
 use store_api::etcdserverpb::kv_client::KvClient;
 use store_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use store_client::{Client, ClientOptions};
 use store_disk::DataDir;
 use store_mvcc::{Command, Image, Op};
-use store_raft::{Member, Role, Store, StoreConfig};
+use store_raft::{Member, StoreConfig};
 use store_server::{
-    Admission, AdmissionError, DataKeyStore, KeyRules, Limits, Liveness, MemberState, MetricsText,
-    NodeDescription, StoreServer, request_rejoin,
+    Admission, AdmissionError, KeyRules, Limits, Liveness, MemberState, StoreServer, request_rejoin,
 };
-use store_sim::{Machine, until};
-use tempfile::TempDir;
+pub(crate) use store_sim::MESH;
+use store_sim::{Host, Server, StandIns, until};
 use tls::{ClientStream, Dialer};
-use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response};
 
-pub(crate) const MESH: MeshId = MeshId(0x5ee);
-const CLIENT_PORT: u16 = 2379;
-const PEER_PORT: u16 = 2380;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The forwarded form of the value "wrapped".
@@ -118,15 +112,6 @@ impl Admission for FakeAdmission {
     }
 }
 
-/// No node here has data keys.
-struct NoKeys;
-
-impl DataKeyStore for NoKeys {
-    fn share(&self, _: &[u8]) -> Result<Vec<u8>, String> {
-        Err("there are none".to_owned())
-    }
-}
-
 /// Stands in for the node's `skein.v1.Mesh` service.
 struct FakeMeshService;
 
@@ -190,18 +175,15 @@ impl Liveness for FakeGossip {
 
 /// A running node.
 pub(crate) struct Node {
-    pub(crate) store: Store,
+    inner: Server,
     pub(crate) server: StoreServer,
     pub(crate) admission: Arc<FakeAdmission>,
-    pub(crate) peer: SocketAddr,
-    pub(crate) client: SocketAddr,
-    name: String,
-    shutdown: ShutdownTrigger,
-    host: Host,
 }
 
-impl Node {
-    async fn start(host: Host, name: &str, dir: &TempDir, settings: &NodeSettings) -> Self {
+impl store_sim::Node for Node {
+    type Options = NodeSettings;
+
+    async fn start_on(host: &Host, data: DataDir, settings: &NodeSettings) -> Self {
         let NodeSettings {
             gossip,
             limits,
@@ -210,7 +192,6 @@ impl Node {
             has_backend,
             keep_entries,
         } = settings.clone();
-        let data = DataDir::open(dir.path()).unwrap();
         let mut config = StoreConfig {
             version,
             has_backend,
@@ -218,62 +199,26 @@ impl Node {
         };
         config.wal.segment_bytes = 1 << 20;
         config.snapshots.keep_entries = keep_entries.unwrap_or(config.snapshots.keep_entries);
-        if let Host::Simulated(machine) = &host {
-            config.wal.disk = machine.disk();
-        }
-        let store = host.spawn(Store::start(config)).await.unwrap().unwrap();
-        gossip.set_version(store.id(), gossiped_version.unwrap_or(version));
-        let (shutdown, requested) = ShutdownTrigger::new();
+        let mut inner = Server::start(host, config).await.unwrap();
+        gossip.set_version(inner.store.id(), gossiped_version.unwrap_or(version));
         let admission = Arc::new(FakeAdmission::default());
-        let server = StoreServer::new(
-            store.clone(),
-            admission.clone(),
-            gossip,
+        let server = inner.serve(StandIns {
+            admission: admission.clone(),
+            liveness: gossip,
             limits,
-            requested.clone(),
-            store_server::PeerChannels::new(store.peer_tls().cloned()),
-        );
-        host.spawn(server.watch_task());
-        host.spawn(server.autopilot_task());
-        host.spawn(server.lease_task());
-        let metrics: MetricsText = Arc::new(|| "skein_up 1\n# EOF\n".to_owned());
-        let clients = server.client_services(metrics, Services::default().with(FakeMeshService));
-        let client = host
-            .serve(CLIENT_PORT, |_| clients, requested.clone())
-            .await;
-        let peers = |peer: SocketAddr| -> Arc<dyn Handler> {
-            let description = NodeDescription {
-                node: Member {
-                    id: store.id(),
-                    name: name.to_owned(),
-                    peer_addr: peer.to_string(),
-                    client_addr: client.to_string(),
-                },
-                is_bootstrapping: false,
-            };
-            let describe = Arc::new(move || description.clone());
-            Arc::new(server.peer_services(describe, Arc::new(NoKeys)))
-        };
-        let peer = host.serve(PEER_PORT, peers, requested).await;
+            services: Services::default().with(FakeMeshService),
+        });
         Self {
-            store,
+            inner,
             server,
             admission,
-            peer,
-            client,
-            name: name.to_owned(),
-            shutdown,
-            host,
         }
     }
+}
 
+impl Node {
     pub(crate) fn member(&self) -> Member {
-        Member {
-            id: self.store.id(),
-            name: self.name.clone(),
-            peer_addr: self.peer.to_string(),
-            client_addr: self.client.to_string(),
-        }
+        self.inner.member()
     }
 
     pub(crate) fn channel(&self) -> Channel {
@@ -299,7 +244,7 @@ impl Node {
 
     /// Requests shutdown, and returns whether the client port closed in time.
     pub(crate) async fn stop(&self) -> bool {
-        self.shutdown.request();
+        self.request_shutdown();
         let closed = async {
             while self.connect().await.is_ok() {
                 sleep(Duration::from_millis(10)).await;
@@ -314,68 +259,37 @@ pub(crate) fn channel_to(address: SocketAddr) -> Channel {
     endpoint.connect_with_connector_lazy(Dialer::plain())
 }
 
-/// Where a node runs.
-#[derive(Clone)]
-enum Host {
-    Simulated(Machine),
-    TestRuntime,
-}
+impl Deref for Node {
+    type Target = Server;
 
-impl Host {
-    fn new() -> Self {
-        match store_sim::current_ip() {
-            Some(_) => Self::Simulated(Machine::at_next_address()),
-            None => Self::TestRuntime,
-        }
-    }
-
-    fn spawn<T: Send + 'static>(
-        &self,
-        task: impl Future<Output = T> + Send + 'static,
-    ) -> JoinHandle<T> {
-        match self {
-            Self::Simulated(machine) => machine.spawn(task),
-            Self::TestRuntime => tokio::spawn(task),
-        }
-    }
-
-    /// Serves `port`, or any free port on loopback, and returns the address.
-    async fn serve(
-        &self,
-        port: u16,
-        handler: impl FnOnce(SocketAddr) -> Arc<dyn Handler>,
-        shutdown: Shutdown,
-    ) -> SocketAddr {
-        if let Self::Simulated(machine) = self {
-            let address = machine.address(port);
-            machine.spawn(machine.serve(port, handler(address), shutdown));
-            return address;
-        }
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let port = Port::plain(Protocols::Http1Or2);
-        tokio::spawn(rpc::serve(listener, port, handler(address), shutdown));
-        address
+    fn deref(&self) -> &Self::Target {
+        &self.inner
     }
 }
 
 impl Drop for Node {
-    /// Like `kill -9`: drops every task, connection and listener of the node at once.
     fn drop(&mut self) {
-        if let Host::Simulated(machine) = &self.host {
-            machine.kill();
-        }
+        self.inner.kill();
     }
 }
 
-/// A mesh whose nodes can be killed.
 pub(crate) struct Mesh {
-    nodes: Vec<Option<Node>>,
-    names: Vec<String>,
+    inner: store_sim::Mesh<Node>,
     pub(crate) gossip: Arc<FakeGossip>,
-    settings: NodeSettings,
-    hosts: Vec<Host>,
-    pub(crate) dirs: Vec<TempDir>,
+}
+
+impl Deref for Mesh {
+    type Target = store_sim::Mesh<Node>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.inner
+    }
+}
+
+impl DerefMut for Mesh {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.inner
+    }
 }
 
 #[derive(Clone)]
@@ -425,20 +339,10 @@ impl Mesh {
     }
 
     pub(crate) async fn form_with_settings(size: usize, settings: NodeSettings) -> Self {
-        let mut mesh = Self {
-            nodes: vec![],
-            names: vec![],
+        let mesh = Self {
             gossip: settings.gossip.clone(),
-            settings,
-            hosts: vec![],
-            dirs: vec![],
+            inner: store_sim::Mesh::form(size, settings).await,
         };
-        for index in 0..size {
-            mesh.add(&format!("node-{index}")).await;
-        }
-        let members = mesh.running().map(Node::member).collect();
-        mesh.node(0).store.initialize(members, MESH).await.unwrap();
-        mesh.leader().await;
         mesh.settle().await;
         // This is the last entry that a new cluster writes by itself.
         until("all to know a version", async || {
@@ -450,66 +354,17 @@ impl Mesh {
         mesh
     }
 
-    /// Starts a node that is not a member yet, and returns its index.
-    pub(crate) async fn add(&mut self, name: &str) -> usize {
-        let version = self.settings.version;
-        self.add_with_version(name, version).await
-    }
-
     pub(crate) async fn add_with_version(&mut self, name: &str, version: Version) -> usize {
-        let dir = testkit::scratch_dir();
-        let settings = NodeSettings {
-            version,
-            ..self.settings.clone()
-        };
-        let node = Node::start(Host::new(), name, &dir, &settings).await;
-        self.names.push(name.to_owned());
-        self.hosts.push(node.host.clone());
-        self.dirs.push(dir);
-        self.nodes.push(Some(node));
-        self.nodes.len() - 1
-    }
-
-    pub(crate) fn node(&self, index: usize) -> &Node {
-        self.nodes[index].as_ref().expect("this node is running")
-    }
-
-    pub(crate) fn running(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().flatten()
-    }
-
-    pub(crate) fn machine(&self, index: usize) -> &Machine {
-        match &self.hosts[index] {
-            Host::Simulated(machine) => machine,
-            Host::TestRuntime => panic!("this test is not simulated"),
-        }
-    }
-
-    pub(crate) fn kill(&mut self, index: usize) {
-        self.nodes[index].take().expect("this node is running");
+        let usual = std::mem::replace(&mut self.options.version, version);
+        let index = self.add(name).await;
+        self.options.version = usual;
+        index
     }
 
     /// Kills a node and restarts it on its data directory, with new addresses.
     pub(crate) async fn restart(&mut self, index: usize) {
         self.kill(index);
         self.start_again(index).await;
-    }
-
-    /// Starts a node that was killed, with new addresses.
-    pub(crate) async fn start_again(&mut self, index: usize) {
-        self.hosts[index] = Host::new();
-        self.start_in_place(index).await;
-    }
-
-    /// Starts a node that was killed, on the same machine.
-    pub(crate) async fn start_in_place(&mut self, index: usize) {
-        let (host, name) = (self.hosts[index].clone(), self.names[index].clone());
-        until("the data directory to be free", async || {
-            DataDir::open(self.dirs[index].path()).ok().map(drop)
-        })
-        .await;
-        let node = Node::start(host, &name, &self.dirs[index], &self.settings).await;
-        self.nodes[index] = Some(node);
     }
 
     /// Kills a follower, writes a lot, and restarts it. Returns its index and the newest revision
@@ -535,28 +390,6 @@ impl Mesh {
         (late, newest)
     }
 
-    pub(crate) async fn leader(&self) -> usize {
-        until("a leader", async || {
-            self.nodes.iter().position(|node| {
-                let status = node.as_ref().map(|node| node.store.status());
-                status.is_some_and(|status| status.role == Role::Leader && status.quorum)
-            })
-        })
-        .await
-    }
-
-    pub(crate) async fn follower(&self) -> usize {
-        let leader = self.leader().await;
-        let follows = |(index, node): (usize, &Option<Node>)| {
-            (node.is_some() && index != leader).then_some(index)
-        };
-        self.nodes
-            .iter()
-            .enumerate()
-            .find_map(follows)
-            .expect("a follower runs")
-    }
-
     /// Waits until all running nodes know the same leader.
     pub(crate) async fn settle(&self) {
         until("all to know the leader", async || {
@@ -571,7 +404,7 @@ impl Mesh {
 
     /// A client whose first endpoint is the node at `first`.
     pub(crate) fn client(&self, first: usize) -> Client {
-        let (before, from) = self.nodes.split_at(first);
+        let (before, from) = self.nodes().split_at(first);
         let endpoints = from
             .iter()
             .chain(before)

@@ -110,7 +110,7 @@ async fn read_copy(node: &Node) -> Vec<Vec<KeyValue>> {
 
 #[test]
 fn clients_wait_for_the_cut_over_and_no_watcher_misses_an_event() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let node = mesh.node(mesh.follower().await);
         node.kv().put(put("/skein/config/a", "1")).await.unwrap();
@@ -169,7 +169,7 @@ fn clients_wait_for_the_cut_over_and_no_watcher_misses_an_event() {
 
 #[test]
 fn the_copy_is_compacted_counts_against_the_quota_and_is_not_backed_up() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let limits = Limits {
             quota_bytes: 1 << 20,
             history: HistoryLimits {
@@ -213,7 +213,7 @@ fn the_copy_is_compacted_counts_against_the_quota_and_is_not_backed_up() {
 
 #[test]
 fn an_import_waits_for_the_upgrade() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let settings = NodeSettings {
             version: Version::FIRST,
             ..NodeSettings::default()

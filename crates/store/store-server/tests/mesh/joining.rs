@@ -22,7 +22,7 @@ async fn voters(mesh: &Mesh, expected: &[u64]) {
 
 #[test]
 fn a_joining_node_catches_up_and_is_promoted() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(1).await;
         for n in 0..50 {
             mesh.node(0)
@@ -51,7 +51,7 @@ fn a_joining_node_catches_up_and_is_promoted() {
 
 #[test]
 fn a_follower_redirects_a_joining_node_to_the_leader() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let index = mesh.add("newcomer").await;
         let follower = mesh.node(mesh.follower().await).peer.to_string();
@@ -70,7 +70,7 @@ fn a_follower_redirects_a_joining_node_to_the_leader() {
 
 #[test]
 fn a_successor_replaces_the_voter_of_its_name_once_that_is_dead() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let lost = mesh.follower().await;
         let lost_member = mesh.node(lost).member();
@@ -102,7 +102,7 @@ fn a_successor_replaces_the_voter_of_its_name_once_that_is_dead() {
 
 #[test]
 fn meshes_do_not_merge_and_a_node_without_a_mesh_accepts_no_joins() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(1).await;
         let index = mesh.add("outsider").await;
         let (member, outsider) = (mesh.node(0), mesh.node(index));
@@ -146,7 +146,7 @@ fn meshes_do_not_merge_and_a_node_without_a_mesh_accepts_no_joins() {
 
 #[test]
 fn a_member_updates_its_address_and_stays_a_voter() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let moved = mesh.follower().await;
         let seeds: Vec<String> = mesh.running().map(|node| node.peer.to_string()).collect();
@@ -167,7 +167,7 @@ fn a_member_updates_its_address_and_stays_a_voter() {
 
 #[test]
 fn an_address_cannot_be_reused_until_its_member_is_dead() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let (claimed, claimant) = (mesh.node(mesh.leader().await), mesh.follower().await);
         let (claimed, claimant) = (claimed.member(), mesh.node(claimant).member());
@@ -218,7 +218,7 @@ fn an_address_cannot_be_reused_until_its_member_is_dead() {
 
 #[test]
 fn a_removed_member_cannot_rejoin() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let leader = mesh.node(mesh.leader().await);
         let gone = mesh.node(mesh.follower().await).member();

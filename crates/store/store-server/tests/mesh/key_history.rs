@@ -25,7 +25,7 @@ use crate::harness::{Mesh, NodeSettings};
 
 #[test]
 fn a_forwarded_write_has_its_client_as_the_author() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let follower = mesh.node(mesh.follower().await);
         let anonymous = Session::anonymous(follower);
@@ -52,7 +52,7 @@ fn a_forwarded_write_has_its_client_as_the_author() {
 
 #[test]
 fn a_write_has_its_author_although_the_follower_lacks_the_policy() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let (leader, follower) = (mesh.leader().await, mesh.follower().await);
         let (current, lagging) = (
@@ -75,7 +75,7 @@ fn a_write_has_its_author_although_the_follower_lacks_the_policy() {
 #[test]
 fn history_reaches_a_new_member_in_a_snapshot_and_outlasts_restarts() {
     for has_backend in [false, true] {
-        store_sim::run(1, async {
+        store_sim::test(async {
             let settings = NodeSettings {
                 has_backend,
                 keep_entries: Some(1),
@@ -122,7 +122,7 @@ fn history_reaches_a_new_member_in_a_snapshot_and_outlasts_restarts() {
 
 #[test]
 fn history_takes_no_revision_and_causes_no_event() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let session = Session::anonymous(mesh.node(0));
         session.keep("shop/", 1).await;
@@ -153,7 +153,7 @@ fn history_takes_no_revision_and_causes_no_event() {
 
 #[test]
 fn a_value_expires_max_age_after_it_was_replaced() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let session = Session::anonymous(mesh.node(0));
         let history = json!({ "versions": 5, "max_age": 90 });
@@ -183,7 +183,7 @@ fn a_value_expires_max_age_after_it_was_replaced() {
 
 #[test]
 fn the_history_of_a_deleted_policy_continues_until_a_downgrade() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         // The only version whose predecessor has no key history.
         let settings = NodeSettings {
             version: Version { major: 0, minor: 5 },

@@ -87,7 +87,7 @@ fn assert_same(got: &Status, expected: &Status) {
 
 #[test]
 fn any_node_grants_reports_and_revokes_leases() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         for (n, node) in mesh.running().enumerate() {
             let started = Instant::now();
@@ -131,7 +131,7 @@ async fn current_revision(node: &Node) -> i64 {
 
 #[test]
 fn invalid_lease_requests_get_etcds_errors() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         for node in mesh.running() {
             let too_long = grant(node, 0, 9_000_000_001).await.unwrap_err();
@@ -159,7 +159,7 @@ fn invalid_lease_requests_get_etcds_errors() {
 
 #[test]
 fn an_endpoint_key_can_have_a_lease_but_a_config_key_cannot() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         grant(node, 7, 60).await.unwrap();
@@ -178,7 +178,7 @@ fn an_endpoint_key_can_have_a_lease_but_a_config_key_cannot() {
 
 #[test]
 fn an_unrenewed_lease_expires_and_watchers_see_its_keys_deleted() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let node = mesh.node(mesh.follower().await);
         grant(node, 7, 2).await.unwrap();
@@ -210,7 +210,7 @@ fn an_unrenewed_lease_expires_and_watchers_see_its_keys_deleted() {
 
 #[test]
 fn one_stream_keeps_many_leases_alive_and_reports_missing_ones() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let node = mesh.node(mesh.follower().await);
         let (count, ttl) = (100, 4);
@@ -256,7 +256,7 @@ fn one_stream_keeps_many_leases_alive_and_reports_missing_ones() {
 /// Even when they arrive slowly: a proposal for each would cost every member as much as a put.
 #[test]
 fn keep_alives_within_an_interval_share_a_proposal() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         grant(node, 7, 600).await.unwrap();
@@ -286,7 +286,7 @@ fn keep_alives_within_an_interval_share_a_proposal() {
 
 #[test]
 fn an_expiring_lease_does_not_wait_for_the_next_round() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         grant(node, 7, 600).await.unwrap();
@@ -310,7 +310,7 @@ fn an_expiring_lease_does_not_wait_for_the_next_round() {
 
 #[test]
 fn a_client_that_does_not_read_its_keep_alives_blocks_only_itself() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         grant(node, 7, 60).await.unwrap();
@@ -331,7 +331,7 @@ fn a_client_that_does_not_read_its_keep_alives_blocks_only_itself() {
 
 #[test]
 fn keep_alive_streams_fail_when_the_node_stops() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let (_requests, mut responses) = keep_alive(node).await;
@@ -343,7 +343,7 @@ fn keep_alive_streams_fail_when_the_node_stops() {
 
 #[test]
 fn the_lease_clock_continues_under_a_new_leader() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let leader = mesh.leader().await;
         grant(mesh.node(leader), 7, 3_600).await.unwrap();
@@ -385,7 +385,7 @@ fn the_lease_clock_continues_under_a_new_leader() {
 
 #[test]
 fn the_lease_clock_pauses_without_quorum() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let limits = Limits {
             request_deadline: Duration::from_secs(1),
             leader_wait: Duration::from_secs(1),
@@ -416,7 +416,7 @@ fn the_lease_clock_pauses_without_quorum() {
 
 #[test]
 fn no_ticks_are_proposed_without_leases() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let store = &mesh.node(0).store;
         grant(mesh.node(0), 7, 60).await.unwrap();
@@ -435,7 +435,7 @@ fn no_ticks_are_proposed_without_leases() {
 
 #[test]
 fn the_client_keeps_a_lease_alive_across_a_leader_failure() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let leader = mesh.leader().await;
         let client = mesh.client(leader);
@@ -466,7 +466,7 @@ fn the_client_keeps_a_lease_alive_across_a_leader_failure() {
 /// stream's window. With `SKEIN_LEASES=100000`, each has its own lease.
 #[test]
 fn acknowledges_a_hundred_thousand_keep_alives_in_short_frames_on_one_stream() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         const KEEP_ALIVES: i64 = 100_000;
         let count = std::env::var("SKEIN_LEASES").map_or(500, |count| count.parse().unwrap());
         let mesh = Mesh::form(1).await;

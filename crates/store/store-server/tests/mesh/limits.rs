@@ -37,7 +37,7 @@ fn large(key: &str, bytes: usize) -> PutRequest {
 
 #[test]
 fn history_is_compacted_automatically_and_older_watches_are_canceled() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let history = HistoryLimits {
             retention: Duration::ZERO,
             min_revisions: 5,
@@ -94,7 +94,7 @@ async fn alarms(node: &Node, action: AlarmAction) -> Vec<AlarmMember> {
 
 #[test]
 fn a_full_store_accepts_writes_that_free_space_and_recovers_automatically() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let limits = Limits {
             quota_bytes: 100_000,
             ..Limits::default()
@@ -167,7 +167,7 @@ fn a_full_store_accepts_writes_that_free_space_and_recovers_automatically() {
 
 #[test]
 fn a_long_history_is_compacted_in_steps_on_request() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let limits = Limits {
             history: HistoryLimits {
                 min_revisions: u64::MAX,
@@ -224,7 +224,7 @@ fn txn_of(ops: usize) -> TxnRequest {
 
 #[test]
 fn enforces_the_configured_request_and_transaction_limits() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let small = Limits {
             request_bytes: 2_000,
             txn_ops: 3,
@@ -270,7 +270,7 @@ pub(crate) fn metrics(node: &Node) -> impl Fn(&str) -> f64 {
 /// etcd's alert rules depend on this.
 #[test]
 fn a_leader_without_quorum_is_reported_as_no_leader() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let leader = mesh.leader().await;
         for index in (0..3).filter(|place| *place != leader) {
@@ -295,7 +295,7 @@ fn a_leader_without_quorum_is_reported_as_no_leader() {
 
 #[test]
 fn metrics_have_etcds_names() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         for n in 0..3 {

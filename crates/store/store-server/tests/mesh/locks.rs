@@ -64,7 +64,7 @@ async fn finished<T>(task: JoinHandle<Result<T, Status>>) -> Result<T, Status> {
 
 #[test]
 fn a_lock_is_granted_in_queue_order() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let node = mesh.node(0);
         for id in [0xa1, 0xb2, 0xc3] {
@@ -100,7 +100,7 @@ fn a_lock_is_granted_in_queue_order() {
 
 #[test]
 fn a_cancelled_waiter_leaves_the_queue() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let node = mesh.node(0);
         for id in [0xa1, 0xb2, 0xc3] {
@@ -127,7 +127,7 @@ fn a_cancelled_waiter_leaves_the_queue() {
 
 #[test]
 fn cancelling_a_second_call_of_a_lease_keeps_the_entry_of_the_first() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         for id in [0xa1, 0xb2] {
@@ -148,7 +148,7 @@ fn cancelling_a_second_call_of_a_lease_keeps_the_entry_of_the_first() {
 
 #[test]
 fn an_orphaned_entry_is_deleted_when_the_next_call_is_cancelled() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         for id in [0xa1, 0xb2] {
@@ -175,7 +175,7 @@ fn an_orphaned_entry_is_deleted_when_the_next_call_is_cancelled() {
 
 #[test]
 fn a_late_cleanup_does_not_delete_an_entry_that_was_reused() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(2).await;
         let (slow, node) = (mesh.node(0), mesh.node(1));
         for id in [0xa1, 0xb2, 0xc3] {
@@ -215,7 +215,7 @@ fn a_late_cleanup_does_not_delete_an_entry_that_was_reused() {
 
 #[test]
 fn a_waiter_fails_if_its_lease_ends_and_gets_a_lease_if_it_has_none() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let unknown = finished(wait_for_lock(node, 0xdead)).await.unwrap_err();
@@ -250,7 +250,7 @@ fn a_waiter_fails_if_its_lease_ends_and_gets_a_lease_if_it_has_none() {
 
 #[test]
 fn waiting_locks_fail_when_the_node_stops() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         lease(node, 0xa1).await;
@@ -287,7 +287,7 @@ async fn next_value(responses: &mut Streaming<LeaderResponse>) -> Bytes {
 
 #[test]
 fn campaign_proclaim_observe_and_resign() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let node = mesh.node(0);
         lease(node, 0xa1).await;
@@ -360,7 +360,7 @@ fn campaign_proclaim_observe_and_resign() {
 
 #[test]
 fn proclaim_without_a_lease_keeps_the_key_on_its_lease() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         lease(node, 0xa1).await;
@@ -379,7 +379,7 @@ fn proclaim_without_a_lease_keeps_the_key_on_its_lease() {
 
 #[test]
 fn a_negative_lease_id_is_spelled_as_in_etcd() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         lease(mesh.node(0), -0xa1).await;
         let key = finished(wait_for_lock(mesh.node(0), -0xa1)).await;

@@ -1,4 +1,4 @@
-//! Store clusters on simulated machines. Node ids and election timeouts differ from run to run.
+//! Store clusters on simulated machines. Each run has a new seed, which a failure prints.
 //!
 //! A simulation has one thread, so tests that hold up blocking work are `#[tokio::test]`s. Their node
 //! runs on the test's runtime and on loopback, and cannot be killed.
@@ -43,6 +43,8 @@ mod locks;
 mod members;
 #[cfg(test)]
 mod metrics;
+#[cfg(test)]
+mod replay;
 #[cfg(test)]
 mod require_leader;
 #[cfg(test)]

@@ -51,7 +51,7 @@ async fn voters(mesh: &Mesh, indexes: &[usize]) {
 
 #[test]
 fn a_running_node_is_added_by_its_address_and_becomes_a_voter() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         mesh.node(0).kv().put(put("a", "1")).await.unwrap();
         let index = mesh.add("newcomer").await;
@@ -77,7 +77,7 @@ fn a_running_node_is_added_by_its_address_and_becomes_a_voter() {
 
 #[test]
 fn member_add_rejects_unreachable_nodes_former_members_and_bad_urls() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let other = Mesh::form(1).await;
         let mut cluster = cluster(&mesh, 0);
@@ -108,7 +108,7 @@ fn member_add_rejects_unreachable_nodes_former_members_and_bad_urls() {
 
 #[test]
 fn a_member_is_removed_unless_that_loses_the_quorum() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let leader = mesh.leader().await;
         let (contacted, gone) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -135,7 +135,7 @@ fn a_member_is_removed_unless_that_loses_the_quorum() {
 
 #[test]
 fn concurrent_removals_are_validated_one_at_a_time() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(4).await;
         let leader = mesh.leader().await;
         let [one, two, gone] = [1, 2, 3].map(|step| (leader + step) % 4);
@@ -157,7 +157,7 @@ fn concurrent_removals_are_validated_one_at_a_time() {
 
 #[test]
 fn a_leader_transfers_leadership_before_it_is_removed() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let leader = mesh.leader().await;
         let gone = mesh.node(leader).store.id();
@@ -177,7 +177,7 @@ fn a_leader_transfers_leadership_before_it_is_removed() {
 
 #[test]
 fn member_update_and_promote_behave_like_etcd() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let contacted = mesh.follower().await;
         let mut cluster = cluster(&mesh, contacted);
@@ -222,7 +222,7 @@ fn member_update_and_promote_behave_like_etcd() {
 
 #[test]
 fn the_autopilot_removes_only_long_dead_members() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let limits = Limits {
             remove_dead_after: Some(Duration::from_secs(1)),
             ..Limits::default()
@@ -243,11 +243,12 @@ fn the_autopilot_removes_only_long_dead_members() {
 /// Gossip does not report the predecessor dead here, so the autopilot does nothing.
 #[test]
 fn a_manually_promoted_successor_replaces_its_predecessor() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let leader = mesh.leader().await;
         let (lost, other) = ((leader + 1) % 3, (leader + 2) % 3);
-        let index = mesh.add(&mesh.node(lost).member().name).await;
+        let name = mesh.node(lost).member().name;
+        let index = mesh.add(&name).await;
         let successor = mesh.node(index).member();
         let request = MemberPromoteRequest { id: successor.id.0 };
         mesh.node(leader)

@@ -18,7 +18,7 @@ fn handled(code: &str, method: &str) -> String {
 
 #[test]
 fn unary_calls_are_counted_by_status_with_their_bytes_and_times() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form_with_backend(1).await;
         let node = mesh.node(0);
         let value = |name: &str| metrics(node)(name) as usize;
@@ -55,7 +55,7 @@ fn unary_calls_are_counted_by_status_with_their_bytes_and_times() {
 
 #[test]
 fn a_watch_stream_is_active_until_its_client_leaves() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form_with_backend(1).await;
         let node = mesh.node(0);
         let value = |name: &str| metrics(node)(name) as usize;

@@ -60,7 +60,7 @@ async fn stopped_mesh() -> Mesh {
 
 #[test]
 fn a_starting_node_holds_a_watch_until_it_has_a_leader() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = stopped_mesh().await;
         for index in 0..3 {
             mesh.start_in_place(index).await;
@@ -76,7 +76,7 @@ fn a_starting_node_holds_a_watch_until_it_has_a_leader() {
 
 #[test]
 fn only_the_first_grace_period_holds_calls_and_never_a_probe() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = stopped_mesh().await;
         mesh.start_in_place(0).await;
         let node = mesh.node(0);

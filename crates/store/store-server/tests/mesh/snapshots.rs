@@ -48,7 +48,7 @@ fn read(bytes: &[u8]) -> (store_raft::ArchiveInfo, store_mvcc::Image) {
 
 #[test]
 fn a_snapshot_is_complete_and_reports_its_length() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let grant = LeaseGrantRequest { ttl: 600, id: 77 };
@@ -119,7 +119,7 @@ async fn concurrent_downloads_are_limited_and_a_dropped_one_frees_its_permit() {
 
 #[test]
 fn shutdown_during_a_download_is_an_error() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         fill(node).await;
@@ -134,7 +134,7 @@ fn shutdown_during_a_download_is_an_error() {
 
 #[test]
 fn the_json_gateway_streams_a_snapshot_as_lines() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         use base64::Engine;
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);

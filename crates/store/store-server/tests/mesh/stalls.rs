@@ -74,7 +74,7 @@ async fn keep_renewing(node: &Node, last: &mut Renewal, duration: Duration) {
 
 #[test]
 fn keep_alives_do_not_wait_for_stalled_disks() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         // Through the leader, and through a follower.
         for offset in [0, 1] {
             let mesh = Mesh::form(3).await;
@@ -126,18 +126,18 @@ async fn lose_power_after_a_renewal(victims: usize) {
 
 #[test]
 fn a_renewal_during_a_stall_survives_the_loss_of_the_leader() {
-    store_sim::run(1, lose_power_after_a_renewal(1));
+    store_sim::test(lose_power_after_a_renewal(1));
 }
 
 #[test]
 fn a_renewal_during_a_stall_survives_a_power_loss_on_all_nodes() {
-    store_sim::run(1, lose_power_after_a_renewal(3));
+    store_sim::test(lose_power_after_a_renewal(3));
 }
 
 #[test]
 fn a_lock_is_given_up_within_the_shorter_ttl_of_a_renewal_that_was_lost() {
     const TTL: Duration = Duration::from_secs(300);
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let (leader, holder) = (mesh.leader().await, Machine::at_next_address());
         let endpoint = mesh.node(leader).client.to_string();
@@ -175,7 +175,7 @@ fn a_lock_is_given_up_within_the_shorter_ttl_of_a_renewal_that_was_lost() {
 
 #[test]
 fn an_ordinary_leader_change_extends_no_lease() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         grant(mesh.node(0), SHORT, 60).await.unwrap();
         for is_killed in [false, true] {

@@ -64,7 +64,7 @@ async fn downgrade(node: &Node, action: DowngradeAction, version: &str) -> Resul
 
 #[test]
 fn the_cluster_version_rises_once_the_last_member_is_upgraded() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let settings = NodeSettings {
             has_backend: true,
             version: v(3),
@@ -101,7 +101,7 @@ fn the_cluster_version_rises_once_the_last_member_is_upgraded() {
 
 #[test]
 fn only_the_same_or_the_next_minor_version_can_join() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = mesh_of(1, v(2)).await;
         agreed(&mesh, v(2), false).await;
         let seeds = [mesh.node(0).peer.to_string()];
@@ -133,7 +133,7 @@ fn only_the_same_or_the_next_minor_version_can_join() {
 
 #[test]
 fn only_a_node_that_is_older_than_its_data_does_not_start() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = mesh_of(1, v(2)).await;
         agreed(&mesh, v(2), false).await;
         let store = mesh.node(0).store.clone();
@@ -169,7 +169,7 @@ fn only_a_node_that_is_older_than_its_data_does_not_start() {
 /// After a crash the backend may be incomplete, and the snapshot may predate the downgrade.
 #[test]
 fn an_older_node_finds_the_downgrade_in_its_log() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = mesh_of(1, v(2)).await;
         agreed(&mesh, v(2), false).await;
         let store = mesh.node(0).store.clone();
@@ -202,7 +202,7 @@ fn an_older_node_finds_the_downgrade_in_its_log() {
 
 #[test]
 fn a_downgrade_blocks_newer_commands_until_it_is_cancelled() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = mesh_of(3, v(3)).await;
         agreed(&mesh, v(3), false).await;
         let follower = mesh.follower().await;
@@ -282,7 +282,7 @@ fn a_downgrade_blocks_newer_commands_until_it_is_cancelled() {
 
 #[test]
 fn a_downgrade_is_rejected_while_a_member_is_too_new() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let settings = NodeSettings {
             has_backend: true,
             version: v(2),

@@ -54,7 +54,7 @@ fn revisions(response: &WatchResponse) -> Vec<i64> {
 
 #[test]
 fn a_watch_on_any_node_sees_writes_by_any_node() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let mut watches = Vec::new();
         for node in mesh.running() {
@@ -75,7 +75,7 @@ fn a_watch_on_any_node_sees_writes_by_any_node() {
 
 #[test]
 fn a_client_that_does_not_read_delays_no_other_and_misses_nothing() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let mut idle = watch(node, all(2)).await;
@@ -97,7 +97,7 @@ fn a_client_that_does_not_read_delays_no_other_and_misses_nothing() {
 
 #[test]
 fn a_resuming_watcher_misses_nothing_when_its_node_dies() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let watched = mesh.follower().await;
         let mut watcher = mesh.client(watched).watch(all(2));
@@ -136,7 +136,7 @@ fn a_resuming_watcher_misses_nothing_when_its_node_dies() {
 
 #[test]
 fn garbage_on_a_watch_ends_that_stream_only() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let mut good = watch(node, all(0)).await;
@@ -180,7 +180,7 @@ fn garbage_on_a_watch_ends_that_stream_only() {
 
 #[test]
 fn a_node_that_stops_does_not_wait_for_its_watchers() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let mut open = watch(node, all(0)).await;
@@ -192,7 +192,7 @@ fn a_node_that_stops_does_not_wait_for_its_watchers() {
 
 #[test]
 fn disconnected_watchers_do_not_affect_later_ones() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         for _ in 0..20 {
@@ -206,7 +206,7 @@ fn disconnected_watchers_do_not_affect_later_ones() {
 
 #[test]
 fn a_watch_from_now_on_a_lagging_node_gets_no_older_events() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let (late, newest) = mesh.lagging_follower().await;
         let mut watching = watch(mesh.node(late), all(0)).await;
@@ -224,7 +224,7 @@ fn a_watch_from_now_on_a_lagging_node_gets_no_older_events() {
 
 #[test]
 fn requests_on_one_stream_are_handled_in_order() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(2).await;
         let node = mesh.node(mesh.follower().await);
         node.kv().put(put("a", "v")).await.unwrap();
@@ -305,7 +305,7 @@ const CREATE: [u8; 5] = [0x0a, 3, 0x0a, 1, b'a'];
 
 #[test]
 fn thousands_of_watches_are_created_at_once_on_one_stream() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let create = [&[0, 0, 0, 0, 5], &CREATE[..]].concat();
         let mut socket = send_at_once(mesh.node(0), "identity", &vec![create; 3_000]).await;
@@ -316,7 +316,7 @@ fn thousands_of_watches_are_created_at_once_on_one_stream() {
 
 #[test]
 fn a_watch_request_may_be_compressed() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         // gzip's header, one stored block, and the CRC-32 and length of its content.
         let header = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff, 1, 5, 0, 0xfa, 0xff];

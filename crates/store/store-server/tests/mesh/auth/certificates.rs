@@ -78,7 +78,7 @@ fn assert_lockout<T: std::fmt::Debug>(result: Result<T, Status>) {
 
 #[test]
 fn a_certificate_has_its_users_permissions_on_every_node_and_a_token_wins() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let (root_token, ann_token) = enable_auth(mesh.node(0)).await;
         for node in mesh.running() {
@@ -109,7 +109,7 @@ fn a_certificate_has_its_users_permissions_on_every_node_and_a_token_wins() {
 
 #[test]
 fn the_json_gateway_uses_the_certificate_except_for_web_pages() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         enable_auth(mesh.node(0)).await;
         for (name, origin, expected) in [
@@ -133,7 +133,7 @@ fn the_json_gateway_uses_the_certificate_except_for_web_pages() {
 
 #[test]
 fn certificate_streams_survive_a_password_change_but_not_a_revocation() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let (root, _) = enable_auth(node).await;
@@ -189,7 +189,7 @@ fn certificate_streams_survive_a_password_change_but_not_a_revocation() {
 
 #[test]
 fn a_root_without_password_enables_auth_only_with_its_certificate() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let enable = AuthEnableRequest {};
@@ -220,7 +220,7 @@ fn a_root_without_password_enables_auth_only_with_its_certificate() {
 
 #[test]
 fn the_last_administrator_with_a_password_cannot_lock_itself_out() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         // Only 0.2 can be downgraded to 0.1, which knows no certificate users.
         let settings = crate::harness::NodeSettings {
             version: model::Version { major: 0, minor: 2 },

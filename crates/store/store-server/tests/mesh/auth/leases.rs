@@ -43,7 +43,7 @@ async fn count(node: &Node, token: &str) -> Result<usize, Status> {
 
 #[test]
 fn renewing_needs_write_permission_and_listing_needs_read_permission() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let (root, ann) = enable_auth(node).await;

@@ -53,7 +53,7 @@ async fn assert_expired(mesh: &Mesh, token: &str) {
 
 #[test]
 fn a_token_in_use_survives_a_rolling_restart_and_an_idle_one_expires() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (mut mesh, ann) = form(3).await;
         let idle = authenticate(mesh.node(0), ROOT).await.unwrap();
         write_beyond_the_ttl(mesh.node(0), &ann).await;
@@ -71,7 +71,7 @@ fn a_token_in_use_survives_a_rolling_restart_and_an_idle_one_expires() {
 
 #[test]
 fn a_token_in_use_is_valid_on_new_servers_that_never_saw_it() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (mut mesh, ann) = form(1).await;
         write_beyond_the_ttl(mesh.node(0), &ann).await;
         let seeds = [mesh.node(0).peer.to_string()];
@@ -100,7 +100,7 @@ fn a_token_in_use_is_valid_on_new_servers_that_never_saw_it() {
 
 #[test]
 fn a_token_is_in_use_while_its_stream_is_open() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (mesh, ann) = form(3).await;
         let requests = with_token(&ann, stream::empty::<WatchRequest>());
         let mut client = WatchClient::new(mesh.node(0).channel());
@@ -115,7 +115,7 @@ fn a_token_is_in_use_while_its_stream_is_open() {
 
 #[test]
 fn an_expired_token_only_renews_leases_and_only_until_the_password_changes() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let (mesh, ann) = form(1).await;
         let node = mesh.node(0);
         lease_key(node, &ann, 7, "b/lock").await;

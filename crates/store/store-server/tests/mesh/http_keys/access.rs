@@ -31,7 +31,7 @@ async fn change_password(node: &Node, root: &str) {
 
 #[test]
 fn a_request_has_the_permissions_and_the_name_of_its_user() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let (node, ann) = (mesh.node(mesh.follower().await), basic(ANN));
         put(node, "secret/k", &basic("ignored:"), "hidden")
@@ -83,7 +83,7 @@ fn a_request_has_the_permissions_and_the_name_of_its_user() {
 
 #[test]
 fn a_change_of_access_ends_waits_and_logins() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let (leader, follower) = (mesh.leader().await, mesh.follower().await);
         let (leader, node, ann) = (mesh.node(leader), mesh.node(follower), basic(ANN));
@@ -109,7 +109,7 @@ fn a_change_of_access_ends_waits_and_logins() {
 
 #[test]
 fn a_connection_keeps_only_its_current_password() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let (root, _) = enable_auth(node).await;
@@ -136,7 +136,7 @@ fn a_connection_keeps_only_its_current_password() {
 
 #[test]
 fn a_web_page_can_neither_read_nor_write() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         put(node, "k", "", "1").await;

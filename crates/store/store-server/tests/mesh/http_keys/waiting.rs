@@ -26,7 +26,7 @@ fn isolate(mesh: &Mesh, index: usize, flow: Flow) {
 
 #[test]
 fn a_wait_ends_only_when_its_response_changes() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let (node, writer) = (mesh.node(mesh.follower().await), mesh.node(0));
         put(writer, "a/k", "", "1").await;
@@ -61,7 +61,7 @@ fn a_wait_ends_only_when_its_response_changes() {
 
 #[test]
 fn a_wait_sees_a_change_that_is_compacted_before_it_arrives() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let (leader, follower) = (mesh.node(mesh.leader().await), mesh.follower().await);
         let waiting = wait(mesh.node(follower), "a/?wait=10m", "").await;
@@ -80,7 +80,7 @@ fn a_wait_sees_a_change_that_is_compacted_before_it_arrives() {
 
 #[test]
 fn a_client_that_repeats_its_get_ends_with_the_final_state_after_a_leader_change() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         let (leader, follower) = (mesh.leader().await, mesh.follower().await);
         let known = get(mesh.node(follower), "a/", "").await.if_none_match();
@@ -102,7 +102,7 @@ fn a_client_that_repeats_its_get_ends_with_the_final_state_after_a_leader_change
 #[test]
 fn a_server_without_a_quorum_claims_no_current_state() {
     for is_leader in [false, true] {
-        store_sim::run(1, async {
+        store_sim::test(async {
             let mesh = Mesh::form(3).await;
             let (leader, follower) = (mesh.leader().await, mesh.follower().await);
             let index = if is_leader { leader } else { follower };
@@ -141,7 +141,7 @@ fn a_server_without_a_quorum_claims_no_current_state() {
 
 #[test]
 fn a_shutdown_ends_waits() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let strict = wait(mesh.node(0), "k?wait=10m", "").await;
         let tolerant = wait(mesh.node(0), "k?wait=10m&stale=true", "").await;

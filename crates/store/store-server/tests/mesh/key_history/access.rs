@@ -26,7 +26,7 @@ fn create(keys: &[&str]) -> CommitRequest {
 
 #[test]
 fn history_plans_and_commits_need_permission_to_read() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(2).await;
         let node = mesh.node(mesh.follower().await);
         let (root, ann) = enable_auth(node).await;
@@ -66,7 +66,7 @@ fn history_plans_and_commits_need_permission_to_read() {
 
 #[test]
 fn only_root_erases_a_value_and_no_read_returns_it_afterwards() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(2).await;
         let node = mesh.node(mesh.follower().await);
         let (root, token) = enable_auth(node).await;
@@ -102,7 +102,7 @@ fn only_root_erases_a_value_and_no_read_returns_it_afterwards() {
 
 #[test]
 fn permission_to_write_config_does_not_cover_policies() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let (node, key) = (mesh.node(0), policy_key());
         let (root, token) = enable_auth(node).await;

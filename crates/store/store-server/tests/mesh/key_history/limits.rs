@@ -45,7 +45,7 @@ fn nested(outer: &str, inner: &str, value: &str) -> TxnRequest {
 
 #[test]
 fn a_broken_value_is_refused_in_every_kind_of_write() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(2).await;
         let session = Session::anonymous(mesh.node(0));
         let broken = Target::Revision(session.put("shop/db", "{").await);
@@ -85,7 +85,7 @@ fn a_broken_value_is_refused_in_every_kind_of_write() {
 /// A restarted member applies its log only once an entry of the new term is committed.
 #[test]
 fn a_new_leader_refuses_a_broken_value_before_it_has_applied_the_policy() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mut mesh = Mesh::form(3).await;
         Session::anonymous(mesh.node(0))
             .set_policy(json!({ "prefix": "shop/", "format": "json" }))
@@ -105,7 +105,7 @@ fn a_new_leader_refuses_a_broken_value_before_it_has_applied_the_policy() {
 
 #[test]
 fn max_size_refuses_only_writes_that_grow_the_prefix_past_it() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(2).await;
         let node = mesh.node(mesh.follower().await);
         let (session, value) = (Session::anonymous(node), "v".repeat(4_000));
@@ -138,7 +138,7 @@ fn max_size_refuses_only_writes_that_grow_the_prefix_past_it() {
 
 #[test]
 fn history_gives_way_before_a_write_is_refused() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = small_mesh().await;
         let session = Session::anonymous(mesh.node(mesh.follower().await));
         session.keep("shop/", 1_000).await;
@@ -175,7 +175,7 @@ fn a_flood_loses_its_own_history_and_is_reported_once() {
         ("shop/tmp/", 1, 40_000),
         ("shop/tmp/", 100, 1),
     ] {
-        store_sim::run(1, async move {
+        store_sim::test(async move {
             let mesh = small_mesh().await;
             let leader = mesh.node(mesh.leader().await);
             let mut losses = leader.server.history_losses();
@@ -218,7 +218,7 @@ fn a_flood_loses_its_own_history_and_is_reported_once() {
 
 #[test]
 fn config_and_users_can_grow_while_applications_fill_the_quota() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = small_mesh().await;
         let node = mesh.node(mesh.follower().await);
         let (session, full) = (Session::anonymous(node), errors::no_space());

@@ -25,7 +25,7 @@ async fn messages(mesh: &Mesh, index: usize) -> Vec<String> {
 
 #[test]
 fn a_message_outlasts_a_snapshot_and_restarts_but_not_a_downgrade() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let settings = NodeSettings {
             has_backend: true,
             keep_entries: Some(1),
@@ -76,7 +76,7 @@ fn a_message_outlasts_a_snapshot_and_restarts_but_not_a_downgrade() {
 
 #[test]
 fn the_current_value_keeps_its_author_time_and_message_when_earlier_ones_expire() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let session = Session::anonymous(mesh.node(0));
         let policy = json!({ "prefix": "shop/", "history": { "max_age": 30 } });
@@ -101,7 +101,7 @@ fn the_current_value_keeps_its_author_time_and_message_when_earlier_ones_expire(
 
 #[test]
 fn a_message_needs_the_permissions_of_its_keys_and_has_a_limit() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let (root, ann) = enable_auth(mesh.node(0)).await;
         let [root, ann] = [root, ann].map(|token| Session::new(mesh.node(0), &token));

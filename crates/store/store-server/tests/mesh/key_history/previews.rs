@@ -25,7 +25,7 @@ fn request(writes: impl Into<Vec<Write>>) -> CommitRequest {
 
 #[test]
 fn a_preview_returns_the_error_of_the_commit_and_writes_nothing() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let limits = Limits {
             request_bytes: 2_000,
             ..Limits::default()
@@ -69,7 +69,7 @@ fn a_preview_returns_the_error_of_the_commit_and_writes_nothing() {
 
 #[test]
 fn a_reader_can_preview_but_learns_nothing_about_other_keys() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(2).await;
         let node = mesh.node(mesh.follower().await);
         let (root, ann) = enable_auth(node).await;

@@ -11,7 +11,7 @@ use crate::harness::Mesh;
 
 #[test]
 fn a_commit_fails_if_the_prefix_has_changed_since_the_plan() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(2).await;
         let session = Session::anonymous(mesh.node(mesh.follower().await));
         session.keep("shop/", 20).await;
@@ -44,7 +44,7 @@ fn a_commit_fails_if_the_prefix_has_changed_since_the_plan() {
 
 #[test]
 fn a_restore_leaves_locks_alone_and_can_be_undone() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         let session = Session::anonymous(node);
@@ -85,7 +85,7 @@ fn a_restore_leaves_locks_alone_and_can_be_undone() {
 
 #[test]
 fn a_time_selects_the_last_change_up_to_it() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let session = Session::anonymous(mesh.node(0));
         session.keep("shop/", 20).await;
@@ -111,7 +111,7 @@ fn a_time_selects_the_last_change_up_to_it() {
 
 #[test]
 fn a_plan_names_the_keys_that_the_history_lacks() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let session = Session::anonymous(mesh.node(0));
         session.keep("shop/", 1).await;
@@ -138,7 +138,7 @@ fn a_plan_names_the_keys_that_the_history_lacks() {
 
 #[test]
 fn without_a_policy_a_restore_reaches_back_to_the_compaction() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let session = Session::anonymous(mesh.node(0));
         let target = Target::Revision(session.put("shop/db", "1").await);
@@ -161,7 +161,7 @@ fn without_a_policy_a_restore_reaches_back_to_the_compaction() {
 
 #[test]
 fn a_partial_restore_skips_a_busy_key_although_it_keeps_changing() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let (node, session) = (mesh.node(0), Session::anonymous(mesh.node(0)));
         session.keep("shop/", 2).await;
@@ -198,7 +198,7 @@ fn a_partial_restore_skips_a_busy_key_although_it_keeps_changing() {
 
 #[test]
 fn a_time_uses_the_stored_revisions_only_where_they_leave_no_doubt() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let session = Session::anonymous(mesh.node(0));
         session.keep("shop/", 2).await;

@@ -55,7 +55,7 @@ fn set_peer_flow(mesh: &Mesh, index: usize, flow: Flow) {
 
 #[test]
 fn a_client_of_an_isolated_node_moves_in_time_to_keep_a_short_lease() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         // On the leader, and on a follower.
         for (offset, requires_leader) in [(0, true), (0, false), (1, true), (1, false)] {
             let mesh = Mesh::form(3).await;
@@ -74,7 +74,7 @@ fn a_client_of_an_isolated_node_moves_in_time_to_keep_a_short_lease() {
 
 #[test]
 fn an_idle_stream_is_closed_only_if_it_requires_a_leader() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let index = mesh.leader().await;
         let node = mesh.node(index);
@@ -93,7 +93,7 @@ fn an_idle_stream_is_closed_only_if_it_requires_a_leader() {
 
 #[test]
 fn a_stream_survives_an_ordinary_election() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         let node = mesh.node(mesh.follower().await);
         grant(node, ID, 60).await.unwrap();
@@ -108,7 +108,7 @@ fn a_stream_survives_an_ordinary_election() {
 
 #[test]
 fn streams_survive_a_stall_of_all_disks() {
-    store_sim::run(1, async {
+    store_sim::test(async {
         let mesh = Mesh::form(3).await;
         grant(mesh.node(0), ID, 10).await.unwrap();
         let mut holders = Vec::new();
