@@ -59,7 +59,8 @@ class Follower:
         if self.is_consul:
             self.connection.request("GET", f"/v1/kv/shop/?recurse&wait=10m&index={self.version or 0}")
         else:
-            self.connection.request("GET", "/v1/keys/shop/?wait=10m", None, {"If-None-Match": self.version, **self.login})
+            headers = {"If-None-Match": self.version, **self.login}
+            self.connection.request("GET", "/v1/keys/shop/?wait=10m", None, headers)
 
     def read(self) -> None:
         response = self.connection.getresponse()
