@@ -188,7 +188,16 @@ impl Plan {
             let written = written.map_err(|error| report.with_remedy(error))?;
             report.keep_only(&request.writes);
             report.revision = Some(written.revision);
-            let flags = format!(" --to {}{}", written.revision - 1, session.mesh().flags);
+            let skip = if self.skips_changed {
+                " --skip-missing"
+            } else {
+                ""
+            };
+            let flags = format!(
+                " --to {}{skip}{}",
+                written.revision - 1,
+                session.mesh().flags
+            );
             report.undo = Some(restore_command(&self.selection, &flags));
             report.message_warning = unrecorded(&written);
             if let Some(warning) = &report.message_warning {
