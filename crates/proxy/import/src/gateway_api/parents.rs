@@ -148,7 +148,7 @@ fn sections(
         ),
     };
     let is_assumed = gateways.known.is_empty();
-    let mut parents = Vec::new();
+    let (mut parents, mut lacks_namespace) = (Vec::new(), false);
     for (index, section) in gateways.sections.iter().enumerate() {
         let listener = section.listener.map(|it| &gateways.listeners.all[it]);
         let number = listener.map(|it| it.socket.port);
@@ -180,6 +180,7 @@ fn sections(
                 parents.push(Parent::Section { index, hostnames })
             }
             None => {
+                lacks_namespace = true;
                 refusal = (
                     Routing,
                     format!(
@@ -189,7 +190,7 @@ fn sections(
                     ),
                 )
             }
-            _ if refusal.1.starts_with("`allowedRoutes`") => {}
+            _ if lacks_namespace => {}
             _ => {
                 refusal = (
                     Behavior,

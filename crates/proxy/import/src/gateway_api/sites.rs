@@ -106,6 +106,7 @@ fn listener_sites<'a>(
             origin: first.map_or(owner.origin, |it| it.origin),
             owner: first.map_or(&owner.gateway, |it| &it.id).clone(),
             domain: domain.clone(),
+            port: None,
             listener: listener.map(|it| it.id.clone()),
             routes: rules
                 .iter()
@@ -144,6 +145,7 @@ fn service_sites<'a>(attachments: &[Attachment<'a>], builder: &mut Builder<'a>) 
                     origin: first.origin,
                     owner: service.id.clone(),
                     domain: service.domain(index),
+                    port: service.target(index).port,
                     listener: None,
                     routes: rules
                         .iter()

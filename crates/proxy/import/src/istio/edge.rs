@@ -68,6 +68,7 @@ fn http_sites<'a>(services: &[VirtualService<'a>], gateways: &Gateways<'a>) -> V
                     origin: service.spec,
                     owner: service.id.clone(),
                     domain,
+                    port: None,
                     listener: listener.map(|it| it.id.clone()),
                     routes: Vec::new(),
                 });
@@ -107,6 +108,7 @@ fn http_sites<'a>(services: &[VirtualService<'a>], gateways: &Gateways<'a>) -> V
                     &format!("{}-redirect", server.gateway.name),
                 ),
                 domain: host.name.clone(),
+                port: None,
                 listener: listener_of(server).map(|it| it.id.clone()),
                 routes: vec![https_redirect()],
             };

@@ -125,6 +125,7 @@ impl<'a> MeshHost<'a, '_> {
                 origin: self.service.spec,
                 owner: service.id.clone(),
                 domain: service.domain(index),
+                port: service.target(index).port,
                 listener: None,
                 routes: routes.into_iter().map(adapt).collect(),
             });
@@ -252,6 +253,7 @@ fn hashing_sites<'a>(routed: &BTreeSet<Id>, destinations: &Destinations<'a>) -> 
                 origin,
                 owner: service.id.clone(),
                 domain: service.domain(index),
+                port: service.target(index).port,
                 listener: None,
                 routes: vec![route],
             });

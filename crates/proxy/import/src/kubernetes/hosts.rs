@@ -38,6 +38,8 @@ pub(crate) struct Site<'a> {
     /// The object that the virtual host is named after.
     pub(crate) owner: Id,
     pub(crate) domain: String,
+    /// The port in the domain of a Service's host.
+    pub(crate) port: Option<u16>,
     /// `None` for a Service's host, and if the gateway is not in the input.
     pub(crate) listener: Option<Id>,
     pub(crate) routes: Vec<Route>,
@@ -53,7 +55,7 @@ pub(crate) fn write_sites(sites: &[Site<'_>], output: &mut Output) {
             &site.owner,
             site.listener.is_some(),
             // A virtual host routes one port of a Service.
-            site.domain.split_once(".skein:").map(|(_, port)| port),
+            site.port.map(|port| port.to_string()),
             routes_json(site).to_string(),
         );
         let (_, domains) = groups.entry(key).or_insert_with(|| (site, BTreeMap::new()));

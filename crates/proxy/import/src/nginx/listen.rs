@@ -148,6 +148,10 @@ impl<'a> Socket<'a> {
         self.is_tls && self.scopes().all(|it| it.is_on("ssl_reject_handshake"))
     }
 
+    pub(super) fn is_dual_stack(&self) -> bool {
+        matches!(&*self.address, "" | "[::]")
+    }
+
     pub(super) fn scheme(&self) -> &'static str {
         if self.is_tls { "https" } else { "http" }
     }

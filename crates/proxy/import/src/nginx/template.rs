@@ -161,6 +161,36 @@ impl Template {
         Ok(json!({"path_regex": {"pattern": format!("^{pattern}$"), "substitution": substitution}}))
     }
 
+    pub(super) fn has_variable(&self, name: &str) -> bool {
+        (self.0.iter()).any(|part| matches!(part, Part::Variable(own) if own == name))
+    }
+
+    pub(super) fn has_text(&self, test: impl Fn(&str) -> bool) -> bool {
+        (self.0.iter()).any(|part| matches!(part, Part::Text(text) if test(text)))
+    }
+
+    pub(super) fn ends_with(&self, end: &Self) -> bool {
+        self.0.ends_with(&end.0)
+    }
+
+    /// This value as Skein sends it in a header: trimmed, and with one name for variables that are
+    /// the same there.
+    pub(super) fn as_sent(&self) -> Self {
+        let sent = |(index, part): (usize, &Part)| match part {
+            Part::Variable(name) if name == "http_host" => Part::Variable("host".to_owned()),
+            Part::Variable(name) if name == "proxy_add_x_forwarded_for" => {
+                Part::Variable(FORWARDED_FOR.to_owned())
+            }
+            Part::Text(text) => {
+                let text = if index == 0 { text.trim_start() } else { text };
+                let is_last = index + 1 == self.0.len();
+                Part::Text(if is_last { text.trim_end() } else { text }.to_owned())
+            }
+            other => other.clone(),
+        };
+        self.0.iter().enumerate().map(sent).collect()
+    }
+
     /// A header value in Skein's syntax.
     pub(super) fn to_header(&self) -> Result<String, String> {
         let (mut value, mut rest) = (String::new(), self.parts());
@@ -196,6 +226,7 @@ impl Part {
 
 /// The prefix of the variables that stand for the headers of an `auth_request` response.
 pub(super) const AUTH_HEADER: &str = "auth_request:";
+pub(super) const FORWARDED_FOR: &str = "http_x_forwarded_for";
 
 fn header_variable(name: &str) -> Option<String> {
     let variable = match name {

@@ -399,3 +399,27 @@ fn clearing_the_route_cache_blocks_only_if_routes_read_headers() {
     let (check, routes) = (filter("ext_authz", fields), route_config(&[route], ""));
     import_manager(&format!("http_filters: [{check}], {routes}")).blocked_by("clear_route_cache");
 }
+
+#[test]
+fn a_client_cannot_pass_a_filter_with_an_internal_header() {
+    let header = "{ header: { name: x-admin, present_match: true } }";
+    let anything = "{ any: true }";
+    let except = format!("{{ not_id: {header} }}");
+    let abort = "abort: { http_status: 503, percentage: { numerator: 100 } }";
+    let config = route_config(&[REST], "").replace(
+        "virtual_hosts",
+        "internal_only_headers: [x-admin], virtual_hosts",
+    );
+    for filter in [
+        filter("rbac", &rbac("ALLOW", anything, header)),
+        filter("rbac", &rbac("DENY", anything, header)),
+        filter(
+            "rbac",
+            &rbac("DENY", "{ url_path: { path: { prefix: /a } } }", &except),
+        ),
+        filter("fault", &format!("{abort}, headers: [{{ name: x-admin }}]")),
+    ] {
+        import_manager(&format!("http_filters: [{filter}], {config}"))
+            .blocked_by("a condition reads this header");
+    }
+}

@@ -188,6 +188,20 @@ fn a_client_cannot_choose_a_route_with_an_internal_header() {
 }
 
 #[test]
+fn a_query_parameter_with_the_name_of_an_internal_header_denies_nothing() {
+    let route = "match: { prefix: /, query_parameters: [{ name: debug, present_match: true }] }, \
+        route: { cluster: b }";
+    let config = route_config(&[route, REST], "").replace(
+        "virtual_hosts",
+        "internal_only_headers: [debug], virtual_hosts",
+    );
+    let imported = import_manager(&config).complete();
+    for kind in ["Listener", "VirtualHost"] {
+        assert_eq!(imported.only(kind).get("filters"), None);
+    }
+}
+
+#[test]
 fn domains_lose_their_wildcard_ports_and_partial_wildcards_are_reported() {
     let config = route_config(&[REST], "").replace("'*'", "a.test, 'a.test:*', '*-b.test'");
     let imported = import_manager(&config).blocked_by("domains[2]");

@@ -88,6 +88,17 @@ proptest! {
 }
 
 #[test]
+fn a_header_value_that_only_looks_like_a_variable_is_not_reported() {
+    let is_reported = |value: &str| {
+        let text = format!("location / {{ proxy_pass http://a; proxy_set_header X-A '{value}'; }}");
+        let findings = attempt(&text).unwrap().findings;
+        (findings.iter()).any(|it| it.consequence.contains("also lists the peer"))
+    };
+    assert!(is_reported("$http_x_forwarded_for"));
+    assert!(!is_reported("%REQ(x-forwarded-for)%"));
+}
+
+#[test]
 fn no_spelling_of_a_path_evades_a_denial() {
     let text = r"location / { return 200; } location /a@b/é { deny all; } location ~ /\.(?!well-known).* { deny all; }";
     let cases = [

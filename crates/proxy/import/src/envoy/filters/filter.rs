@@ -7,7 +7,7 @@ use crate::envoy::matchers::spelling::Stripping;
 use crate::envoy::settings::check_field;
 use crate::field::Field;
 use crate::finding::Impact;
-use crate::value::without_defaults;
+use crate::value::{items, without_defaults};
 
 /// What filters need to know of the listener.
 #[derive(Debug, Clone, Copy, Default)]
@@ -52,6 +52,16 @@ impl Filter {
 
     pub(crate) fn may_reject(&self) -> bool {
         !matches!(self.kind, "compress" | "cors" | "grpc_web")
+    }
+
+    /// Whether one of its rules has a condition on this header.
+    pub(crate) fn reads_header(&self, name: &str) -> bool {
+        let rules = ["allow", "deny"].map(|list| items(&self.settings[list]));
+        let rules = rules.into_iter().flatten().chain([&self.settings["match"]]);
+        rules
+            .flat_map(|rule| [rule, &rule["unless"]])
+            .flat_map(|conditions| items(&conditions["headers"]))
+            .any(|header| header["name"] == name)
     }
 
     pub(super) fn at(self, position: usize) -> Self {

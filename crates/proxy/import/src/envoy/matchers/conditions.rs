@@ -150,6 +150,10 @@ impl Conditions {
         path.unwrap_or(&Path::Any)
     }
 
+    pub(crate) fn reads_header(&self, name: &str) -> bool {
+        (self.0.iter()).any(|it| matches!(it, Condition::Header(header) if header.name == name))
+    }
+
     /// Whether these certainly match every request that `other` matches.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         (self.0.iter()).all(|ours| other.0.iter().any(|theirs| ours.covers(theirs)))

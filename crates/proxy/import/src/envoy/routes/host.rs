@@ -112,10 +112,9 @@ impl<'a> Host<'a> {
 
     /// If a route or filter has a condition on a header, denies the requests that have it.
     pub(super) fn refuse_header_if_read(&mut self, name: &str) -> bool {
-        let condition = format!("\"name\":{}", json!(name));
-        let reads = |json: &Value| json.to_string().contains(&condition);
         let is_read = self.routes.iter().any(|route| {
-            reads(&route.conditions.to_json()) || route.filters.iter().any(|it| reads(&it.settings))
+            route.conditions.reads_header(name)
+                || route.filters.iter().any(|it| it.reads_header(name))
         });
         if is_read {
             let rule = json!({"headers": [Header::new(name, Test::Present).to_json()]});

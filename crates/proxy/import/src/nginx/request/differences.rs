@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::Request;
 use crate::finding::Impact::{Behavior, Security};
 use crate::nginx::syntax::{Directive, Scope};
+use crate::nginx::template::FORWARDED_FOR;
 use crate::value::items;
 
 pub(super) const OTHER_LOCATION: &str = "across an internal redirect, an error or a directory's 301 may have the other location's headers and page";
@@ -94,10 +95,7 @@ impl Request<'_, '_> {
         let mut all = Vec::from_iter(SERVER.map(|it| (server, it)));
         let listens = || server.all("listen");
         let listen = listens().next().unwrap_or(server);
-        let is_dual_stack = self.site.listener["bind"]
-            .as_str()
-            .is_some_and(|it| it.starts_with(':') || it.starts_with("[::]"));
-        if is_dual_stack && !listens().any(|it| it.arg(0).starts_with("[::]")) {
+        if self.site.socket.is_dual_stack() && !listens().any(|it| it.arg(0).starts_with("[::]")) {
             all.push((listen, "the port also accepts IPv6 clients"));
         }
         if !self.site.socket.has("http2") && !scope.is_on("http2") {
@@ -161,11 +159,10 @@ impl Request<'_, '_> {
                 let text = "a client's header that has this name with underscores is removed";
                 self.cx.report(header, Behavior, text);
             }
-            let value = route["headers"]["request"]["set"][&name]
-                .as_str()
-                .unwrap_or_default();
+            let value = &route["headers"]["request"]["set"][&name];
+            let value = self.cx.header_template(value).unwrap_or_default();
             if name != "x-forwarded-for"
-                && value.contains("%REQ(x-forwarded-for)%")
+                && value.has_variable(FORWARDED_FOR)
                 && !header.arg(1).contains("proxy_add_x_forwarded_for")
             {
                 self.cx.report(header, Security, "$http_x_forwarded_for also lists the peer here; use `set_real_ip_from` and $remote_addr");
@@ -174,7 +171,7 @@ impl Request<'_, '_> {
                 let text = "$http_x_forwarded_proto is the scheme of the connection here, unless a trusted proxy sent it";
                 self.cx.report(header, Behavior, text);
             }
-            if value.contains("%REQ(:authority)%") && header.arg(1).contains("$host") {
+            if value.has_variable("host") && header.arg(1).contains("$host") {
                 self.cx.report(
                     header,
                     Behavior,

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use super::{Flow, Request};
 use crate::finding::Impact::{Behavior, Routing};
 use crate::nginx::syntax::{Directive, SCRIPT, pieces};
-use crate::nginx::template::{AUTH_HEADER, Template};
+use crate::nginx::template::{AUTH_HEADER, Part, Template};
 use crate::nginx::upstream::Upstream;
 use crate::value::{unique, without_defaults};
 
@@ -158,15 +158,15 @@ impl<'a> Request<'_, 'a> {
         self.state.scope.unless_off("auth_request")?;
         let page = self.page_for(401)?;
         let mut location = |named: &str| self.detour(|it| it.sign_in_location(page, named));
-        let follows = location(SERVICE_LOCATION)? == SERVICE_LOCATION;
-        let (written, origin) = (
-            location(""),
-            format!("{}://%REQ(:authority)%", self.site.socket.scheme()),
-        );
-        let own = written.as_ref().and_then(|it| sign_in_page(it, &origin));
-        let is_absolute = |it: &Value| it["absolute_return"] == true;
-        if own.as_ref().is_some_and(is_absolute)
-            && written.is_some_and(|it| !it.ends_with(&format!("={origin}%REQ(:path)%")))
+        let follows = location(SERVICE_LOCATION)?.as_text() == Some(SERVICE_LOCATION);
+        let written = location("");
+        let scheme = format!("{}://", self.site.socket.scheme());
+        let origin = Template::from(&*scheme).then(&Template::variable("host"));
+        let own = written.and_then(|it| SignInPage::of(&it, &origin));
+        let own_url = origin.then(&Template::request_uri());
+        if own
+            .as_ref()
+            .is_some_and(|it| it.is_absolute() && it.back != own_url)
         {
             self.cx.report(
                 page,
@@ -174,14 +174,15 @@ impl<'a> Request<'_, 'a> {
                 "the page to return to has the request's own scheme and host",
             );
         }
+        let own = own.as_ref().map(SignInPage::to_json);
         let mut spec = own.or_else(|| follows.then(|| json!({})))?;
         spec["follow_location"] = json!(follows);
         self.cx.report(page, Behavior, "a GET, a HEAD or a browser's form gets a 302 to the sign-in page with the protected location's headers, and other requests get the 401");
         Some(without_defaults(spec))
     }
 
-    /// Where `page` sends a browser, as a header value, if the 401 has the `Location` `named`.
-    fn sign_in_location(&mut self, page: &'a Directive, named: &str) -> Option<String> {
+    /// Where `page` sends a browser, if the 401 has the `Location` `named`.
+    fn sign_in_location(&mut self, page: &'a Directive, named: &str) -> Option<Template> {
         (self.at, self.state.is_error_page) = (page, true);
         let target = page.args.last()?.as_str();
         for set in self.state.scope.all("auth_request_set") {
@@ -200,7 +201,7 @@ impl<'a> Request<'_, 'a> {
         }
         let url = self.value(target).ok()?;
         if !url.start().starts_with(['/', '@']) {
-            return url.to_header().ok();
+            return url.to_header().is_ok().then(|| url.as_sent());
         }
         let route = self.go_to(&url).ok()?;
         // nginx serves these pages of oauth2-proxy in place. They also work at their own URL.
@@ -209,25 +210,51 @@ impl<'a> Request<'_, 'a> {
             let path = path
                 .as_text()
                 .filter(|it| it.ends_with("/oauth2/sign_in") || it.ends_with("/oauth2/start"))?;
-            let named = route["headers"]["request"]["set"]["x-auth-request-redirect"].as_str();
-            let back = named.filter(|it| it.ends_with("%REQ(:path)%"));
-            return Some(format!("{path}?rd={}", back.unwrap_or("%REQ(:path)%")));
+            let named = &route["headers"]["request"]["set"]["x-auth-request-redirect"];
+            let named = self.cx.header_template(named);
+            let back = named.filter(|it| it.ends_with(&Template::request_uri()));
+            let back = back.unwrap_or_else(Template::request_uri);
+            return Some(Template::from(&*format!("{path}?rd=")).then(&back));
         }
         let places = [
             "/headers/response/set/location",
             "/respond/headers/location",
         ];
-        let location = places.iter().find_map(|it| route.pointer(it)?.as_str());
-        location.map(str::to_owned)
+        (places.iter()).find_map(|it| self.cx.header_template(route.pointer(it)?))
     }
 }
 
-/// The fields for a `Location` that ends with a parameter such as `rd=$request_uri`.
-fn sign_in_page(location: &str, origin: &str) -> Option<Value> {
-    let location = location.strip_prefix(origin).unwrap_or(location);
-    let (url, last) = location.rsplit_once(['?', '&'])?;
-    let (parameter, value) = last.split_once('=')?;
-    let is_absolute = url.starts_with('/') && value.contains("://");
-    (value.ends_with("%REQ(:path)%") && !url.contains('%'))
-        .then(|| json!({"url": url, "return_parameter": parameter, "absolute_return": is_absolute}))
+/// A `Location` that ends with a parameter such as `rd=$request_uri`.
+struct SignInPage {
+    url: String,
+    parameter: String,
+    /// The parameter's value: the page to return to.
+    back: Template,
+}
+
+impl SignInPage {
+    fn of(location: &Template, origin: &Template) -> Option<Self> {
+        let parts = location.parts();
+        let parts = parts.strip_prefix(origin.parts()).unwrap_or(parts);
+        let [Part::Text(head), rest @ ..] = parts else {
+            return None;
+        };
+        let (url, last) = head.rsplit_once(['?', '&'])?;
+        let (parameter, start) = last.split_once('=')?;
+        let back = Template::from(start).then(&Template::from_iter(rest.to_vec()));
+        let is_last = !back.has_text(|text| text.contains(['?', '&']));
+        (is_last && back.ends_with(&Template::request_uri()) && !url.contains('%')).then(|| Self {
+            url: url.to_owned(),
+            parameter: parameter.to_owned(),
+            back,
+        })
+    }
+
+    fn is_absolute(&self) -> bool {
+        self.url.starts_with('/') && self.back.has_text(|text| text.contains("://"))
+    }
+
+    fn to_json(&self) -> Value {
+        json!({"url": self.url, "return_parameter": self.parameter, "absolute_return": self.is_absolute()})
+    }
 }

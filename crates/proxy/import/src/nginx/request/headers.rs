@@ -9,7 +9,7 @@ use crate::finding::Impact::{Behavior, Routing, Telemetry};
 use crate::nginx::condition::Test;
 use crate::nginx::grading::{Approximation, SCHEMES};
 use crate::nginx::syntax::{Directive, parse_time, pieces};
-use crate::nginx::template::{Part, Template};
+use crate::nginx::template::{FORWARDED_FOR, Part, Template};
 use crate::nginx::upstream::Upstream;
 
 /// Skein sets these itself, for each hop.
@@ -134,7 +134,8 @@ impl<'a> Request<'_, 'a> {
                 self.copy_proto(&value, route)?;
             }
         } else if trusts || value.as_text() != Some(self.site.socket.scheme()) {
-            route["headers"]["request"]["set"]["x-forwarded-proto"] = json!(value.to_header()?);
+            let value = self.cx.write_header(&value)?;
+            route["headers"]["request"]["set"]["x-forwarded-proto"] = json!(value);
         }
         Ok(())
     }
@@ -177,11 +178,15 @@ impl<'a> Request<'_, 'a> {
             Some("http_x_forwarded_for") => ("add", Template::default()),
             _ => ("set", value.clone()),
         };
-        let entry = entry.to_header()?;
-        let (edit, entry) = match entry.strip_prefix("%REQ(x-forwarded-for)%,") {
-            Some(rest) => ("add", rest.trim_start()),
-            None => (edit, entry.as_str()),
+        let entry = entry.as_sent();
+        let appended = match entry.parts() {
+            [Part::Variable(first), rest @ ..] if first == FORWARDED_FOR => {
+                Template::from_iter(rest.to_vec()).strip_prefix(",")
+            }
+            _ => None,
         };
+        let (edit, entry) = appended.map_or((edit, entry), |rest| ("add", rest));
+        let entry = self.cx.write_header(&entry)?;
         route["headers"]["request"][edit]["x-forwarded-for"] = json!(entry);
         Ok(())
     }
@@ -200,7 +205,7 @@ impl<'a> Request<'_, 'a> {
             );
         }
         value
-            .and_then(|it| it.to_header())
+            .and_then(|it| self.cx.write_header(&it))
             .inspect_err(|error| {
                 let is_diagnostic = pieces(text)
                     .any(|piece| DIAGNOSTIC.split(' ').any(|it| Some(it) == piece.variable));

@@ -248,7 +248,8 @@ impl<'a> Request<'_, 'a> {
         } else if let Some(text) = url.as_text() {
             route["respond"]["headers"] = json!({"location": text});
         } else {
-            route["headers"] = json!({"response": {"set": {"location": url.to_header()?}}});
+            let location = self.cx.write_header(url)?;
+            route["headers"] = json!({"response": {"set": {"location": location}}});
         }
         Ok(route)
     }
