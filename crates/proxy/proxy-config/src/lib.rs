@@ -13,6 +13,7 @@
 //! | `policy` | one module per feature: retries, TLS, health checks and so on |
 //! | `kind` | one module per resource kind, and the trait that they implement |
 //! | `pipeline` | parse, link and compile |
+//! | [`decision`] | what happens to a request, for the proxy and for all that predicts it |
 //! | `registration` | endpoints that register themselves in the store |
 //! | [`access_log`], [`analysis`], [`authorization`], [`compiled`], [`resource`], [`secret`], [`settings`] | re-exports for other crates |
 
@@ -20,6 +21,7 @@ pub mod access_log;
 pub mod analysis;
 pub mod authorization;
 pub mod compiled;
+pub mod decision;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod kind;

@@ -1,6 +1,6 @@
 //! `skein explain`: traces a request through a compiled config without sending it.
 //!
-//! Routing uses the same functions as the proxy. The caller supplies runtime state, such as
+//! It prints the decision that the proxy would execute. The caller supplies runtime state, such as
 //! endpoint health.
 
 mod connection;
@@ -20,9 +20,10 @@ mod text;
 mod tls;
 
 use proxy_config::compiled::{
-    Action, Cluster, CompiledConfig, Endpoint, HashOn, HostChange, HttpListener, Listener,
-    Protocol, RequestUrl, Rewrite, Route, UrlRules,
+    Cluster, CompiledConfig, Endpoint, HashOn, HostChange, HttpListener, Listener, Protocol,
+    RequestUrl, Rewrite, Route, UrlRules,
 };
+use proxy_config::decision::{Decision, Downstream, Handler, Ingress, Rejection, decide};
 use proxy_config::filter::RouteFilters;
 use proxy_config::{
     HeaderChanges, Headers as _, PathError, RequestPath, RequestView, TextHeaders, VirtualHost,
@@ -89,11 +90,12 @@ impl Explanation {
         }
     }
 
-    /// Routes the request. Both `Ok` and `Err` hold the outcome.
+    /// Decides the request, and returns the outcome. It is an `Err` if no cluster is reached.
     fn walk(
         &mut self,
         config: &CompiledConfig,
         http: &HttpListener,
+        downstream: Downstream<'_>,
         request: &ExplainRequest,
         live: &dyn LiveState,
     ) -> Result<String, String> {
@@ -118,27 +120,24 @@ impl Explanation {
         let keeps_scheme = forwarding.trusts_any() || http.clients.is_transparent();
         let headers = headers.with_implicit_headers(&host_header, scheme, keeps_scheme);
         let view = RequestView {
-            host: &host,
+            host: &host_header,
             path: &path.normalized,
             query,
             method: &request.method,
             headers: &headers,
             client: request.client(forwarding),
         };
-        let virtual_host = virtual_host
-            .ok_or_else(|| format!("404: no virtual host of this listener serves {host}"))?;
-        self.virtual_host = Some(ExplainedHost::new(virtual_host));
-        virtual_host
-            .check_escaped_slashes(slashes, &http.filters, &view)
-            .map_err(|error| format!("400: invalid path: {error}"))?;
-        let preflight = virtual_host.preflight_route(&http.filters, &view);
-        let chosen = preflight.or_else(|| virtual_host.route_with_filters(&http.filters, &view));
-        self.try_routes(virtual_host, &view, chosen.map(|route| route.index));
-        let route = chosen.ok_or("404: no route matches")?;
+        let ingress = Ingress {
+            config,
+            router: &http.router,
+            filters: &http.filters,
+            clients: &http.clients,
+            downstream,
+        };
+        let decided = decide(ingress, &view, request);
+        let decision = self.record_routing(decided, virtual_host.map(|it| &**it), &view)?;
+        let route = decision.matched.route;
         self.filters = ExplainedFilter::all(&http.filters, &route.filters);
-        if let Some(index) = preflight.map(|route| route.index) {
-            return Ok(format!("routes[{index}] responds to the CORS preflight"));
-        }
         let hash_input = HashInput {
             policies: &route.hash,
             hashes_mutated_header: hashes_mutated_header(http, route),
@@ -147,25 +146,37 @@ impl Explanation {
             query,
             client: view.client,
         };
-        self.chosen = Some(ExplainedRoute::new(http, route, &hash_input, live));
-        let forwarded = headers.value("x-forwarded-proto").unwrap_or_default();
-        let scheme = first_scheme(&forwarded);
+        self.chosen = (!decision.matched.is_filters_only)
+            .then(|| ExplainedRoute::new(http, route, &hash_input, live));
         let url = RequestUrl {
-            scheme,
+            scheme: first_scheme(&headers.value("x-forwarded-proto").unwrap_or_default()),
             host: &host_header,
             path: &path,
             query,
         };
-        let mut text = describe_action(http, route, request, &url);
-        if matches!(request.method.as_str(), "GET" | "HEAD")
-            && let Some(failure) = live.root_failure(route)
-        {
-            text += &format!("; {failure}");
+        conclude(http, &decision, request, &url, live)
+    }
+
+    /// Records the virtual host and the routes that were tried. The error is the outcome.
+    fn record_routing<'c, 'r>(
+        &mut self,
+        decided: Result<Decision<'c, 'r>, Rejection>,
+        host: Option<&VirtualHost>,
+        request: &RequestView<'_>,
+    ) -> Result<Decision<'c, 'r>, String> {
+        if let Some(host) = host.filter(|_| !matches!(decided, Err(Rejection::ServiceHost))) {
+            self.virtual_host = Some(ExplainedHost::new(host));
+            if matches!(decided, Ok(_) | Err(Rejection::NoRoute)) {
+                self.try_routes(host, request, decided.ok().map(|it| it.matched.route.index));
+            }
         }
-        if let Some(rejection) = upgrade_rejection(route, request) {
-            text = format!("respond {rejection}");
-        }
-        Ok(format!("routes[{}] matches: {text}", route.index))
+        decided.map_err(|rejection| match rejection {
+            Rejection::InvalidPath(error) => format!("400: invalid path: {error}"),
+            Rejection::NoRoute if host.is_none() => {
+                format!("404: no virtual host of this listener serves {}", self.host)
+            }
+            _ => describe_rejection(rejection),
+        })
     }
 
     /// Appends the target clusters that have no usable endpoint to the outcome.
@@ -242,17 +253,61 @@ fn with_rewrite(
     }
 }
 
-fn describe_action(
+/// The outcome of a request that has a route, as [`Explanation::walk`] returns it.
+fn conclude(
     http: &HttpListener,
-    route: &Route,
+    decision: &Decision<'_, '_>,
+    request: &ExplainRequest,
+    url: &RequestUrl<'_>,
+    live: &dyn LiveState,
+) -> Result<String, String> {
+    let route = decision.matched.route;
+    let matches = |text: &str| format!("routes[{}] matches: {text}", route.index);
+    let mut caveat = String::new();
+    if let Some(status) = decision.maintenance.map(|it| it.status(&request.method)) {
+        match live.has_maintenance_page(route) {
+            Some(true) => return Err(matches(&format!("respond {status}: maintenance page"))),
+            Some(false) => {}
+            None => caveat = format!("; respond {status} while the maintenance page exists"),
+        }
+    }
+    if let Err(rejection) = decision.admission {
+        return Err(matches(&format!("respond {}", describe_rejection(rejection))) + &caveat);
+    }
+    if decision.matched.is_filters_only {
+        let index = route.index;
+        return Err(format!(
+            "routes[{index}] responds to the CORS preflight{caveat}"
+        ));
+    }
+    let mut text = describe_handler(http, decision, request, url);
+    if matches!(decision.handler, Handler::Files(_))
+        && matches!(request.method.as_str(), "GET" | "HEAD")
+        && let Some(failure) = live.root_failure(route)
+    {
+        text += &format!("; {failure}");
+    }
+    Ok(matches(&text) + &caveat)
+}
+
+fn describe_rejection(rejection: Rejection) -> String {
+    format!("{}: {}", rejection.status(), rejection.details())
+}
+
+fn describe_handler(
+    http: &HttpListener,
+    decision: &Decision<'_, '_>,
     request: &ExplainRequest,
     url: &RequestUrl<'_>,
 ) -> String {
+    let route = decision.matched.route;
     let normalized = RequestPath::from_normalized(url.path.normalized.clone());
-    let text = match (&route.action, route.rewrite.path.apply(&normalized)) {
-        (Action::Files(_), Err(error)) => return format!("respond 500: {error}"),
-        (Action::Files(action), Ok(path)) => action.describe(&request.method, &path),
-        (action, _) => action.describe(url),
+    let text = match (decision.handler, route.rewrite.path.apply(&normalized)) {
+        (Handler::Files(_), Err(error)) => return format!("respond 500: {error}"),
+        (Handler::Files(action), Ok(path)) => action.describe(&request.method, &path),
+        (Handler::Forward(split), _) => format!("forward to {split}"),
+        (Handler::Respond(_) | Handler::Redirect(_), _) => route.action.describe(url),
+        (Handler::NotFound, _) => format!("respond {}", describe_rejection(Rejection::NoRoute)),
     };
     match route.action.split().is_some() && *route.rewrite != Rewrite::default() {
         true => with_rewrite(&text, http, route, request, url),
@@ -305,9 +360,9 @@ pub fn explain_live(
     live: &dyn LiveState,
 ) -> Explanation {
     let mut explanation = Explanation::unrouted(config, request);
-    explanation.outcome = match find_listener(config, request) {
+    let outcome = match find_listener(config, request) {
         _ if is_service_call(config, request) => explanation.call_service(config, request, live),
-        Err(outcome) => outcome,
+        Err(outcome) => Err(outcome),
         Ok(listener) => {
             explanation.listener = Some(ExplainedListener::new(
                 listener,
@@ -319,21 +374,27 @@ pub fn explain_live(
                     ExplainedFilter::all(listener.filters(), &RouteFilters::default());
             }
             match &listener.protocol {
-                Protocol::Tcp(tcp) => explanation.proxy_connection(&tcp.to, tcp.idle_timeout, live),
-                Protocol::Udp(udp) => explanation.proxy_connection(&udp.to, udp.idle_timeout, live),
+                Protocol::Tcp(tcp) => {
+                    Ok(explanation.proxy_connection(&tcp.to, tcp.idle_timeout, live))
+                }
+                Protocol::Udp(udp) => {
+                    Ok(explanation.proxy_connection(&udp.to, udp.idle_timeout, live))
+                }
                 Protocol::TlsPassthrough(tls) => {
-                    explanation.proxy_tls_connection(tls, request, live)
+                    Ok(explanation.proxy_tls_connection(tls, request, live))
                 }
-                Protocol::Http(_) if config.refuses_at_edge(&request.host) => {
-                    "404: hosts under .skein are served only to services".to_owned()
-                }
-                Protocol::Http(http) => check_scheme(listener, request)
-                    .and_then(|()| explanation.walk(config, http, request, live))
-                    .unwrap_or_else(|end| end),
+                // A client of a URL sends its host as the server name, so TLS changes no step.
+                Protocol::Http(http) => check_scheme(listener, request).and_then(|()| {
+                    explanation.walk(config, http, Downstream::Plain, request, live)
+                }),
             }
         }
     };
-    explanation.report_unavailable_clusters();
+    let may_reach_cluster = outcome.is_ok();
+    explanation.outcome = outcome.unwrap_or_else(|end| end);
+    if may_reach_cluster {
+        explanation.report_unavailable_clusters();
+    }
     explanation
 }
 
@@ -422,21 +483,4 @@ fn is_header_mutated(http: &HttpListener, route: &Route, name: &str) -> bool {
 fn hashes_mutated_header(http: &HttpListener, route: &Route) -> bool {
     let mut hashed = route.hash.iter().map(|policy| &policy.on);
     hashed.any(|on| matches!(on, HashOn::Header(name) if is_header_mutated(http, route, name)))
-}
-/// The response to an upgrade request that the route does not allow.
-pub(crate) fn upgrade_rejection(route: &Route, request: &ExplainRequest) -> Option<&'static str> {
-    if request.method == "CONNECT" {
-        let rejection = "405: CONNECT is not enabled; add connect to the route's `upgrades`";
-        return (!route.upgrades.connect()).then_some(rejection);
-    }
-    let has = |name, wanted: &str| {
-        let value = request.header(name).unwrap_or_default();
-        let mut words = value.split(',').map(str::trim);
-        words.any(|word| word.eq_ignore_ascii_case(wanted))
-    };
-    let is_rejected = has("connection", "upgrade")
-        && has("upgrade", "websocket")
-        && route.upgrades.protocol("websocket").is_none()
-        && route.action.split().is_some();
-    is_rejected.then_some("403: WebSocket is not enabled; add websocket to the route's `upgrades`")
 }

@@ -173,6 +173,10 @@ impl LiveState for NodeLiveState<'_> {
         })
     }
 
+    fn has_maintenance_page(&self, route: &Route) -> Option<bool> {
+        self.service.proxy.file_roots().has_maintenance_page(route)
+    }
+
     fn root_failure(&self, route: &Route) -> Option<String> {
         self.service.proxy.file_roots().failure(route)
     }

@@ -1,6 +1,7 @@
 //! The `VirtualHost` kind: the routes for a set of domains.
 
 pub(crate) mod action;
+pub(crate) mod decision;
 pub(crate) mod expect;
 pub(crate) mod limits;
 pub(crate) mod mirror;

@@ -97,7 +97,7 @@ impl PartSpec {
 }
 
 /// Removes the scheme and authority of an absolute target (RFC 9112, 3.2.2).
-fn origin_form(target: &str) -> Cow<'_, str> {
+pub(crate) fn origin_form(target: &str) -> Cow<'_, str> {
     match target.split_once("://") {
         Some((_, rest)) if !target.starts_with('/') => {
             let rest = rest.trim_start_matches(|c| c != '/' && c != '?');

@@ -289,6 +289,17 @@ pub struct Maintenance {
     pub is_success: bool,
 }
 
+impl Maintenance {
+    /// The status of the page for a request with this method.
+    pub fn status(&self, method: &str) -> u16 {
+        if self.is_success && matches!(method, "GET" | "HEAD") {
+            200
+        } else {
+            503
+        }
+    }
+}
+
 impl fmt::Display for Maintenance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (root, path) = (&self.file.root, self.file.fallback().unwrap_or_default());

@@ -63,6 +63,11 @@ pub trait LiveState {
         None
     }
 
+    /// Whether the route's maintenance page exists, if that is known.
+    fn has_maintenance_page(&self, _route: &Route) -> Option<bool> {
+        None
+    }
+
     /// The status and the cause, if the node cannot serve the root of the route's `files`.
     fn root_failure(&self, _route: &Route) -> Option<String> {
         None

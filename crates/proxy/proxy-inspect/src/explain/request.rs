@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use proxy_config::TextHeaders;
 use proxy_config::compiled::ForwardingPolicy;
+use proxy_config::decision::Facts;
 use serde::{Deserialize, Serialize};
 
 const FORWARDED_FOR: &str = "x-forwarded-for";
@@ -89,11 +90,15 @@ impl ExplainRequest {
 
     /// Whether the proxy removes this field before routing (RFC 9110, 7.6.1).
     fn is_removed_by_connection(&self, field: &str) -> bool {
-        let is_field = |token: &str| token.trim().eq_ignore_ascii_case(field);
-        let headers = self.headers.iter();
-        let mut lists = headers.filter(|(name, _)| name.eq_ignore_ascii_case("connection"));
-        lists.any(|(_, list)| list.split(',').any(is_field))
-            && !KEPT_FIELDS.into_iter().any(is_field)
+        let is_field = |token: &str| token.eq_ignore_ascii_case(field);
+        self.tokens("connection").any(is_field) && !KEPT_FIELDS.into_iter().any(is_field)
+    }
+
+    /// The items of a header that is a list.
+    fn tokens(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        let lists = self.headers.iter();
+        let lists = lists.filter(move |(known, _)| known.eq_ignore_ascii_case(name));
+        lists.flat_map(|(_, list)| list.split(',')).map(str::trim)
     }
 
     /// The client, if it is given or a trusted proxy names it.
@@ -163,6 +168,24 @@ impl ExplainRequest {
             udp: url.starts_with("udp://"),
             https: url.starts_with("https://") || url.starts_with("tls://"),
         })
+    }
+}
+
+/// The request is taken to use HTTP/1.1.
+impl<'r> Facts<'r> for &'r ExplainRequest {
+    fn body_length(&self) -> Option<u64> {
+        match self.header("content-length") {
+            _ if self.header("transfer-encoding").is_some() => None,
+            Some(length) => length.trim().parse().ok(),
+            None => Some(0),
+        }
+    }
+
+    fn upgrade_offers(&self) -> Option<impl Iterator<Item = &'r str>> {
+        let request: &'r ExplainRequest = self;
+        let mut options = request.tokens("connection");
+        let is_requested = options.any(|it| it.eq_ignore_ascii_case("upgrade"));
+        is_requested.then(|| request.tokens("upgrade"))
     }
 }
 

@@ -6,6 +6,7 @@ use proxy_config::compiled::{
     ClientSettings, CompiledConfig, HttpListener, ProbeMode, Service, ServicePort, ServiceProtocol,
     Split, is_service_domain,
 };
+use proxy_config::decision::Downstream;
 use proxy_config::{HeaderChanges, Router, normalize_host};
 use serde::{Deserialize, Serialize};
 
@@ -73,31 +74,35 @@ pub(super) fn is_service_call(config: &CompiledConfig, request: &ExplainRequest)
 }
 
 impl Explanation {
-    /// Routes a service call, and returns the outcome.
+    /// Routes a service call, and returns the outcome as [`Self::walk`] does.
     pub(super) fn call_service(
         &mut self,
         config: &CompiledConfig,
         request: &ExplainRequest,
         live: &dyn LiveState,
-    ) -> String {
+    ) -> Result<String, String> {
         let Some(service) = config.services.by_host(&request.host) else {
-            return format!("404: no Service has the host {}", request.host);
+            return Err(format!("404: no Service has the host {}", request.host));
         };
         let port = service.port_or_default(request.port);
         self.service = Some(ExplainedService::new(service, port));
         let host = service.host();
         if request.udp {
-            return "dropped: a Service takes no UDP".to_owned();
+            return Err("dropped: a Service takes no UDP".to_owned());
         }
         if port.protocol == ServiceProtocol::Tcp {
             if !(request.port).is_some_and(|port| service.ports.contains(&port)) {
                 let port = service.ports[0];
-                return format!("refused: not a port of the Service; try tcp://{host}:{port}");
+                return Err(format!(
+                    "refused: not a port of the Service; try tcp://{host}:{port}"
+                ));
             }
-            return self.proxy_connection(&Split::single(&port.outbound), None, live);
+            return Ok(self.proxy_connection(&Split::single(&port.outbound), None, live));
         }
         if request.https {
-            return format!("closed: the nodes add TLS to a plain call; try http://{host}");
+            return Err(format!(
+                "closed: the nodes add TLS to a plain call; try http://{host}"
+            ));
         }
         // The port chooses the routes, also if it is 80, which a `Host` header omits.
         let routes = config.services.router().virtual_host(&port.host);
@@ -110,7 +115,9 @@ impl Explanation {
             http3: None,
             clients: ClientSettings::for_service_calls(config.edition()),
         };
-        self.walk(config, &http, request, live)
-            .unwrap_or_else(|end| end)
+        let downstream = Downstream::Service {
+            is_port_gone: false,
+        };
+        self.walk(config, &http, downstream, request, live)
     }
 }

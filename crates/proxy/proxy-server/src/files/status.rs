@@ -1,4 +1,5 @@
-//! Which roots of the active config this node cannot serve. Requests do not depend on this.
+//! Which roots of the active config this node cannot serve, and which maintenance pages exist.
+//! Requests do not depend on this.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use proxy_config::compiled::{CompiledConfig, Edition, Files, ResourceName, Route
 use tokio::time::timeout;
 
 use super::error::FileError;
+use super::name::FileName;
 use super::node::NodeFiles;
 
 /// How long a slow disk may delay a config change. A later refresh examines the remaining roots.
@@ -40,6 +42,15 @@ struct Root {
     is_required: bool,
     /// `None` until it has been examined.
     result: Option<Result<(), FileError>>,
+    /// The maintenance pages below it, by path.
+    pages: BTreeMap<String, Page>,
+}
+
+#[derive(Debug, Clone)]
+struct Page {
+    file: Arc<Files>,
+    /// `None` until the disk has shown it.
+    exists: Option<bool>,
 }
 
 impl FileRoots {
@@ -89,10 +100,21 @@ impl FileRoots {
         (!is_forwarded).then(|| format!("{}: {error}", error.status().as_u16()))
     }
 
-    /// Follows a new config, and examines the roots that are new or unusable.
+    /// Whether the route's maintenance page existed at the latest refresh, if that is known.
+    pub fn has_maintenance_page(&self, route: &Route) -> Option<bool> {
+        let file = &route.maintenance.as_ref()?.file;
+        let roots = self.roots.lock();
+        let root = roots.get(&(route.virtual_host.clone(), file.root.clone()))?;
+        root.pages.get(file.fallback()?)?.exists
+    }
+
+    /// Follows a new config, and examines the roots that are unusable, new or have a new page.
     pub(crate) async fn apply(&self, config: &CompiledConfig) {
         self.replace(served(config));
-        let is_due = |it: &Root| !matches!(it.result, Some(Ok(()) | Err(FileError::Timeout)));
+        let is_due = |root: &Root| match root.result {
+            Some(Ok(())) => root.pages.values().any(|it| it.exists.is_none()),
+            result => result != Some(Err(FileError::Timeout)),
+        };
         let _ = timeout(APPLY_TIMEOUT, Box::pin(self.examine(is_due))).await;
     }
 
@@ -111,8 +133,17 @@ impl FileRoots {
                     files: files.clone(),
                     is_required: false,
                     result: earlier.get(key).and_then(|it| it.result),
+                    pages: BTreeMap::new(),
                 });
                 root.is_required |= is_required;
+            }
+            if let Some(file) = route.maintenance.as_ref().map(|it| it.file.clone()) {
+                let key = (route.virtual_host.clone(), file.root.clone());
+                let path = file.fallback().unwrap_or_default().to_owned();
+                let exists = earlier.get(&key).and_then(|it| it.pages.get(&path)?.exists);
+                if let Some(root) = roots.get_mut(&key) {
+                    root.pages.insert(path, Page { file, exists });
+                }
             }
         }
     }
@@ -120,12 +151,26 @@ impl FileRoots {
     async fn examine(&self, is_due: fn(&Root) -> bool) {
         let mut due = Vec::new();
         for (key, root) in self.roots.lock().iter().filter(|it| is_due(it.1)) {
-            due.push((key.clone(), root.files.clone()));
+            due.push((key.clone(), root.files.clone(), root.pages.clone()));
         }
-        for (key, files) in due {
-            let result = self.files.check_root(&files).await;
+        for (key, files, pages) in due {
+            let mut result = self.files.check_root(&files).await;
             if let Some(root) = self.roots.lock().get_mut(&key) {
                 root.result = Some(result);
+            }
+            for (path, Page { file, .. }) in pages {
+                let found = match result {
+                    Ok(()) => self.files.probe(file, FileName::NONE).await.map(drop),
+                    failed => failed,
+                };
+                let is_stalled = found == Err(FileError::Timeout);
+                if is_stalled {
+                    result = found;
+                }
+                let mut roots = self.roots.lock();
+                if let Some(page) = roots.get_mut(&key).and_then(|it| it.pages.get_mut(&path)) {
+                    page.exists = (!is_stalled).then_some(found.is_ok());
+                }
             }
             // Each further root on a stalled disk would hold threads of its own.
             if result == Err(FileError::Timeout) {

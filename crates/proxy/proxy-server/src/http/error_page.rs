@@ -17,6 +17,7 @@ use super::reply::LocalReply;
 use super::request::context::{IncomingRequest, RequestContext};
 use super::request::forwarded::X_REQUEST_ID;
 use super::request::record::RequestRecord;
+use super::request::target::Target;
 use super::request::trusted_headers::joined_values;
 use crate::net::clock::timestamp;
 use crate::net::properties::HOSTNAME;
@@ -70,15 +71,15 @@ pub(super) async fn replace_routed(
 }
 
 /// Replaces the body of the reply to a request without a route, if its virtual host or its listener
-/// has a page.
+/// has a page. `target` is `None` if it is invalid.
 pub(super) async fn replace_unrouted(
     request: &IncomingRequest<'_, '_>,
+    target: Option<&Target<'_>>,
     record: &RequestRecord<'_>,
     reply: &mut LocalReply,
 ) {
     let (head, connection, listener) = (request.head, request.connection, request.listener);
-    let (target, status) = (request.target().ok(), reply.status.as_u16());
-    let target = target.as_ref();
+    let status = reply.status.as_u16();
     let authority = target.map(|it| it.host);
     let host = connection
         .dialled_host()

@@ -13,7 +13,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use http::{HeaderValue, Method, StatusCode, header};
+use http::{HeaderValue, StatusCode, header};
 use http_head::{HeaderList, Token};
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use proxy_config::compiled::{Files, Maintenance, Via};
@@ -100,21 +100,15 @@ pub(super) async fn serve<W: ResponseWriter>(
 }
 
 /// The reply in place of the route's, while its maintenance page exists.
-#[inline]
-pub(super) async fn maintenance_reply(context: &mut RequestContext<'_>) -> Option<Box<LocalReply>> {
-    let route = context.route;
-    let page = route.maintenance.as_deref()?;
-    context.was_delayed = true;
-    // Boxed, to keep the future of every other request small.
-    Box::pin(page_reply(page, context)).await
-}
-
-async fn page_reply(page: &Maintenance, context: &RequestContext<'_>) -> Option<Box<LocalReply>> {
+pub(super) async fn maintenance_reply(
+    page: &Maintenance,
+    context: &RequestContext<'_>,
+) -> Option<Box<LocalReply>> {
     let files = &context.worker().files;
     let reading = files.read_maintenance_page(&page.file, context.started);
     let (content, content_type) = reading.await?;
-    let is_read = matches!(context.received.method, Method::GET | Method::HEAD);
-    let mut reply = LocalReply::new(match page.is_success && is_read && !content.is_empty() {
+    let is_success = page.status(context.received.method.as_str()) == StatusCode::OK;
+    let mut reply = LocalReply::new(match is_success && !content.is_empty() {
         true => StatusCode::OK,
         false => StatusCode::SERVICE_UNAVAILABLE,
     });

@@ -30,7 +30,7 @@ mod reuse;
 mod silence;
 mod span;
 mod tunnel;
-pub(crate) mod upgrade;
+mod upgrade;
 pub(crate) mod upload;
 
 use std::future::{Future as _, poll_fn};

@@ -20,6 +20,7 @@ use http_head::Token;
 use http2_proto::Reason;
 use proxy_config::RequestPath;
 use proxy_config::compiled::{Endpoint, EndpointSource, SERVICE_DOMAIN, ServicePort};
+use proxy_config::decision::Rejection;
 use rand::RngExt as _;
 use tokio::time::Instant;
 
@@ -106,7 +107,7 @@ async fn deliver<'l, W: ResponseWriter, B: RequestBody>(
     };
     let hosts = request.listener.router.virtual_hosts();
     let Some(route) = hosts.first().and_then(|host| host.route_at(0)) else {
-        return ReplyReason::NoRoute.into();
+        return ReplyReason::Rejected(Rejection::NoRoute).into();
     };
     record.route = Some(route);
     let target = match parse_target(request) {
@@ -136,7 +137,8 @@ async fn deliver<'l, W: ResponseWriter, B: RequestBody>(
     context.request_id = std::mem::take(&mut record.request_id).into();
     context.trace = trace;
     let is_grpc = context.is_grpc;
-    let is_stream = || upload.is_stream.get() || (is_grpc && upload.awaits_client());
+    let has_deadline = is_grpc && grpc::timeout(&head.headers).is_some();
+    let kind = || upload.call_kind(is_grpc, has_deadline);
     let ended = {
         let forwarding = pin!(forward_to_instance(
             peer,
@@ -148,7 +150,7 @@ async fn deliver<'l, W: ResponseWriter, B: RequestBody>(
         ));
         let permitted = pin!(until_revoked(&call, forwarding));
         let may_end = head.method != Method::CONNECT;
-        in_flight.run(permitted, is_stream, may_end).await
+        in_flight.run(permitted, kind, may_end).await
     };
     record.request_id = context.request_id.into_owned();
 
@@ -206,7 +208,7 @@ fn requested_upgrade(head: &RequestHead) -> Result<Option<Upgrade<'_>>, ReplyRea
     match protocol.bytes().all(is_plain) && !name.is_empty() && !FORBIDDEN_UPGRADES.contains(&name)
     {
         true => Ok(Some(Upgrade::Protocol(protocol))),
-        false => Err(ReplyReason::UpgradeDisabled),
+        false => Err(ReplyReason::Rejected(Rejection::UpgradeDisabled)),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The path of a request, from top to bottom:
 //!
-//! 1. Route it, unless it asks for a pending ACME challenge.
+//! 1. Decide it ([`proxy_config::decision`]), unless it asks for a pending ACME challenge.
 //! 2. Run the request filters.
 //! 3. Forward it, or send its route's file, redirect or direct response.
 //! 4. Substitute any error page, and run the response filters.
@@ -14,8 +14,9 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use http::Method;
-use proxy_config::compiled::{Action, Cluster, RequestUrl, RouteMatch, ServiceProtocol, Split};
+use http::{Method, StatusCode};
+use proxy_config::compiled::{Cluster, RequestUrl, Split};
+use proxy_config::decision::{Decision, Handler, Rejection};
 use proxy_config::normalize_host;
 use rand::RngExt as _;
 use tokio::time::Instant;
@@ -26,7 +27,7 @@ use super::filter::chain::FilterChain;
 use super::forward::outcome::Outcome;
 use super::forward::request::UpstreamRequest;
 use super::forward::upload::{Upload, is_buffered};
-use super::forward::{choose_cluster, forward, upgrade};
+use super::forward::{choose_cluster, forward};
 use super::reply::{LocalReply, OutboundError, ReplyReason};
 use super::request::client::{Client, unless_disconnected};
 use super::request::connection::ConnectionInfo;
@@ -55,7 +56,7 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     body: &mut B,
     record: &mut RequestRecord<'l>,
 ) -> Outcome {
-    let (head, listener, worker) = (request.head, request.listener, &request.connection.worker);
+    let (head, worker) = (request.head, &request.connection.worker);
     let request_id = match incoming_request_id(&head.headers) {
         Some(id) => id.to_owned(),
         None => new_request_id(worker.rng().random()),
@@ -67,13 +68,14 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
         return Outcome::Reply(reject_unidentified(reason, worker, head, record));
     }
 
-    // Step 1: route. Filters belong to a route, so a request without one passes through none.
-    let target = match request.target() {
+    // Step 1: decide. Filters belong to a route, so a request without one passes through none.
+    let mut has_escaped_slash = false;
+    let target = match request.target(&mut has_escaped_slash) {
         Ok(target) => target,
         Err(error) => {
             record.request_id = request_id;
             let reason = ReplyReason::InvalidHead(error);
-            return Box::pin(reject_unrouted(reason, request, record)).await;
+            return Box::pin(reject_unrouted(reason, request, None, record)).await;
         }
     };
     if target.path.full().starts_with(HTTP_CHALLENGE_PATH)
@@ -82,17 +84,16 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
         record.request_id = request_id;
         return Outcome::Reply(reply);
     }
-    if let Some(reason) = refusal(request, &target) {
-        record.request_id = request_id;
-        return Box::pin(reject_unrouted(reason, request, record)).await;
-    }
-    let headers = request.trusted_headers(&target);
-    let Some(matched) = headers.find_match(listener, &head.method, &target) else {
-        record.request_id = request_id;
-        let reason = note_no_route(request, &target, record);
-        return Box::pin(reject_unrouted(reason, request, record)).await;
+    let decision = match request.decide(&target, has_escaped_slash) {
+        Ok(decision) => decision,
+        Err(rejection) => {
+            record.request_id = request_id;
+            let reason = note_rejection(rejection, request, &target, record);
+            let valid = (rejection.status() != StatusCode::BAD_REQUEST).then_some(&target);
+            return Box::pin(reject_unrouted(reason, request, valid, record)).await;
+        }
     };
-    let route = matched.route;
+    let route = decision.matched.route;
     record.route = Some(route);
     let upload = UploadState::new(request.framing, request.started);
     let drain = Cell::new(None);
@@ -101,11 +102,11 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     record.filters = context.filter_data.as_ref().map(|data| data.log.clone());
     if let Some(trace) = trace {
         let trace = trace::resample(request, &route.telemetry, record).unwrap_or(trace);
-        trace::attach(trace, matched, &mut context, record);
+        trace::attach(trace, decision.matched, &mut context, record);
     }
 
     let mut outcome =
-        filter_and_forward(matched, &mut context, &mut filters, client, body, record).await;
+        filter_and_forward(&decision, &mut context, &mut filters, client, body, record).await;
     match &mut outcome {
         Outcome::Reply(reply) => {
             filter_local_reply(&context, &filters, reply, client.timer, record).await
@@ -120,19 +121,27 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     outcome
 }
 
-/// Logs and traces a request without a route as its virtual host specifies.
-fn note_no_route<'l>(
+/// The reason to report, which is more precise for a service call. A request that matches no route
+/// is logged and traced as its virtual host specifies.
+#[cold]
+fn note_rejection<'l>(
+    rejection: Rejection,
     request: &IncomingRequest<'_, 'l>,
     target: &Target<'_>,
     record: &mut RequestRecord<'l>,
 ) -> ReplyReason {
+    match (rejection, request.port_error()) {
+        (Rejection::NoRoute, _) => {}
+        (Rejection::UnknownPort, Some(error)) => return ReplyReason::Outbound(error),
+        _ => return ReplyReason::Rejected(rejection),
+    }
     if let Some(host) = request.virtual_host(target.host) {
         record.unrouted_log = host.telemetry.access_log.as_deref();
         trace::resample(request, &host.telemetry, record);
     }
     match &request.connection.local {
         Some(local) => local.no_route(&request.routing.config.services, target.host),
-        None => ReplyReason::NoRoute,
+        None => ReplyReason::Rejected(rejection),
     }
 }
 
@@ -140,30 +149,12 @@ fn note_no_route<'l>(
 async fn reject_unrouted(
     reason: ReplyReason,
     request: &IncomingRequest<'_, '_>,
+    target: Option<&Target<'_>>,
     record: &mut RequestRecord<'_>,
 ) -> Outcome {
     let mut reply = reject(reason, &request.connection.worker, request.head, record);
-    error_page::replace_unrouted(request, record, &mut reply).await;
+    error_page::replace_unrouted(request, target, record, &mut reply).await;
     Outcome::Reply(reply)
-}
-
-/// Why the request must not be routed on its connection.
-#[inline(always)]
-fn refusal(request: &IncomingRequest<'_, '_>, target: &Target<'_>) -> Option<ReplyReason> {
-    let (connection, config) = (request.connection, &request.routing.config);
-    if connection.local.is_some() {
-        let error = match connection.dialled()?.port(&config.services) {
-            Ok(port) if port.protocol == ServiceProtocol::Tcp => Some(OutboundError::TcpService),
-            port => port.err(),
-        };
-        return error.map(ReplyReason::Outbound);
-    }
-    if config.refuses_at_edge(target.host) {
-        return Some(ReplyReason::ServiceHost);
-    }
-    request
-        .is_misdirected(target)
-        .then_some(ReplyReason::Misdirected)
 }
 
 /// The cluster and the name of the instance that the caller has dialled. It takes the place of the
@@ -196,19 +187,23 @@ fn challenge_reply(
 }
 
 async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
-    matched: RouteMatch<'_>,
+    decision: &Decision<'_, '_>,
     context: &mut RequestContext<'_>,
     filters: &mut FilterChain<'_>,
     client: &mut Client<'_, W>,
     body: &mut B,
     record: &mut RequestRecord<'_>,
 ) -> Outcome {
-    if let Some(reply) = files::maintenance_reply(context).await {
-        return Outcome::Reply(reply);
+    if let Some(page) = decision.maintenance {
+        context.was_delayed = true;
+        // Boxed, to keep the future of every other request small.
+        if let Some(reply) = Box::pin(files::maintenance_reply(page, context)).await {
+            return Outcome::Reply(reply);
+        }
     }
-    let upgrade = match upgrade::negotiate(context.received, context.route) {
-        Ok(upgrade) => upgrade.filter(|_| !upgrade::would_evade_buffer(context)),
-        Err(reason) => return reason.into(),
+    let upgrade = match decision.admission {
+        Ok(upgrade) => upgrade,
+        Err(rejection) => return ReplyReason::Rejected(rejection).into(),
     };
 
     // Step 2: request filters. They run once, however many attempts follow.
@@ -219,14 +214,10 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
             return outcome;
         }
     }
-    // `cors` has not replied, because the request lost its `Origin` or its method on the way.
-    if matched.is_filters_only {
-        return ReplyReason::NoRoute.into();
-    }
 
-    // Step 3: serve a file, or forward.
-    let files = context.route.action.files();
-    if let Some(files) = files.filter(|it| upgrade.is_none() || it.is_listed) {
+    // Step 3: serve a file, reply, or forward.
+    if let Handler::Files(action) = decision.handler {
+        let files = &action.files;
         // Boxed, to keep the future of every other request small.
         let serving = Box::pin(files::serve(files, context, filters, client, body, record));
         if let Some(outcome) = serving.await {
@@ -234,7 +225,7 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
         }
         context.was_delayed = true;
     }
-    let destination = match route_action(context) {
+    let destination = match route_action(decision.handler, context) {
         Ok(split) => choose_cluster(context, split),
         Err(reply) => return Outcome::Reply(reply),
     };
@@ -339,18 +330,18 @@ async fn filter_request<W: ResponseWriter, B: RequestBody>(
     }
 }
 
-/// The clusters that the route forwards to, or the local reply that it sends instead.
-fn route_action<'a>(context: &RequestContext<'a>) -> Result<&'a Split, Box<LocalReply>> {
-    let redirect = match &context.route.action {
-        Action::Forward(split) => return Ok(split),
-        Action::Respond(respond) => return Err(LocalReply::direct(respond)),
-        Action::Files(action) => {
-            return action
-                .to
-                .as_ref()
-                .ok_or_else(|| LocalReply::error(ReplyReason::NoRoute));
-        }
-        Action::Redirect(redirect) => redirect,
+/// The clusters that the handler forwards to, or the local reply that it sends instead.
+fn route_action<'a>(
+    handler: Handler<'a>,
+    context: &RequestContext<'_>,
+) -> Result<&'a Split, Box<LocalReply>> {
+    let not_found = || LocalReply::error(ReplyReason::Rejected(Rejection::NoRoute));
+    let redirect = match handler {
+        Handler::Forward(split) => return Ok(split),
+        Handler::Respond(response) => return Err(LocalReply::direct(response)),
+        Handler::Files(action) => return action.to.as_ref().ok_or_else(not_found),
+        Handler::NotFound => return Err(not_found()),
+        Handler::Redirect(redirect) => redirect,
     };
     let target = context.target;
     let location = redirect.location(&RequestUrl {

@@ -4,7 +4,7 @@ pub(crate) mod client;
 pub(crate) mod connection;
 pub(crate) mod context;
 pub(crate) mod deadlines;
-mod escaped_slash;
+mod decision;
 pub(crate) mod filter_data;
 pub(crate) mod forwarded;
 pub(crate) mod head;

@@ -67,6 +67,27 @@ pub(crate) fn connection_tokens(headers: &HeaderList) -> impl Iterator<Item = &s
     headers.get_all(Token::Connection).flat_map(tokens)
 }
 
+/// The protocols in `Upgrade`, in order of preference.
+pub(crate) fn upgrade_protocols(headers: &HeaderList) -> impl Iterator<Item = &str> {
+    let values = headers.get_all(Token::Upgrade);
+    values
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','))
+        .map(str::trim)
+}
+
+/// The same, if the request asks for an upgrade (RFC 9110, 7.8).
+#[inline(always)]
+pub(crate) fn upgrade_offers(
+    headers: &HeaderList,
+    version: Version,
+) -> Option<impl Iterator<Item = &str>> {
+    let is_requested = headers.contains_key(Token::Upgrade)
+        && version != Version::HTTP_10
+        && has_token(headers, "upgrade");
+    is_requested.then(|| upgrade_protocols(headers))
+}
+
 /// Whether `Connection` has any value but the common `keep-alive`.
 #[inline(always)]
 pub(crate) fn has_options(headers: &HeaderList) -> bool {

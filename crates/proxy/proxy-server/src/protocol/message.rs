@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use http::{Method, StatusCode, Version};
 use http_head::{HeaderList, any_byte};
+pub(crate) use proxy_config::decision::Upgrade;
 
 /// The most fields of a request at the edge. So many are parsed without an allocation.
 pub(crate) const FIELDS_MAX: usize = 100;
@@ -137,15 +138,6 @@ pub(crate) enum Step {
     Pending,
     /// The body is complete.
     End,
-}
-
-/// What a connection or stream is upgraded to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Upgrade<'a> {
-    /// The protocol with this upgrade token, such as `websocket`.
-    Protocol(&'a str),
-    /// A TCP tunnel to an endpoint, requested with CONNECT.
-    Connect,
 }
 
 /// Why a head is rejected.

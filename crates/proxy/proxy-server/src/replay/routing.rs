@@ -1,14 +1,15 @@
-//! Takes a sampled request through the steps of `http::pipeline`, up to the choice of a cluster.
+//! Decides a sampled request, and predicts its filters and files, up to the choice of a cluster.
 
 use std::sync::Arc;
 
-use http::Method;
+use http::{Method, Version};
 use mesh_report::report::Outcome;
 use proxy_config::compiled::{
     Action, ClientSettings, FilesAction, HttpListener, Protocol, RequestUrl, Route, Router, Via,
 };
+use proxy_config::decision::{Downstream, Facts, Handler, Ingress, Rejection, decide};
 use proxy_config::filter::FilterConfig;
-use proxy_config::{Domain, PathCondition, RequestView, split_host};
+use proxy_config::{Domain, PathCondition, RequestView, RouteMatch, VirtualHost, split_host};
 use proxy_inspect::explain::ExplainRequest;
 
 use super::filters;
@@ -17,11 +18,11 @@ use super::trace::{Certificate, End, Failure, Landing, Scope, Trace, UndecidedRo
 use crate::files::error::FileError;
 use crate::files::name::{FileName, Probe};
 use crate::files::roots::needs_slash;
-use crate::http::forward::upgrade;
 use crate::http::reply::ReplyReason;
 use crate::http::request::forwarded::X_FORWARDED_PROTO;
 use crate::http::request::target::Target;
 use crate::http::request::trusted_headers::TrustedHeaders;
+use crate::protocol::hop_by_hop::upgrade_offers;
 use crate::sample::shape::{Request, Tls};
 
 /// Browsers give up after this many redirects.
@@ -35,6 +36,26 @@ pub(super) struct Routes<'a, 'b> {
     pub(super) clients: &'b ClientSettings,
     /// The host that is routed by instead of the request's own.
     pub(super) service_host: Option<&'b str>,
+}
+
+impl<'a: 'b, 'b> Routes<'a, 'b> {
+    fn ingress(self, trace: &Trace<'a>) -> Ingress<'a, 'b> {
+        Ingress {
+            config: trace.config,
+            router: self.router,
+            filters: self.filters,
+            clients: self.clients,
+            downstream: match trace.shape.tls {
+                _ if self.service_host.is_some() => Downstream::Service {
+                    is_port_gone: false,
+                },
+                Some(_) => Downstream::Tls {
+                    server_name: trace.shape.server_name(),
+                },
+                None => Downstream::Plain,
+            },
+        }
+    }
 }
 
 impl<'a> From<&'a HttpListener> for Routes<'a, 'a> {
@@ -78,24 +99,12 @@ fn serve_once<'a>(
     }
     let policy = routes.clients.forwarding(defaults, trace.config.edition());
     let head = rebuild_head(shape, sampled, policy, routes.clients.is_transparent());
-    let (rules, mut host) = (routes.clients.url_rules(defaults), None);
-    let slashes_of = |host| routes.clients.escaped_slashes_of(host, defaults);
+    let rules = routes.clients.url_rules(defaults);
     let target = Target::parse_for_host(&head, rules, shape.tls.is_some(), |name| {
-        host = (routes.router).virtual_host(routes.service_host.unwrap_or(name));
-        slashes_of(host?)
+        let host = (routes.router).virtual_host(routes.service_host.unwrap_or(name))?;
+        routes.clients.escaped_slashes_of(host, defaults)
     });
     let target = target.map_err(|error| Failure::status(400, &error.to_string()))?;
-    if routes.service_host.is_none() && trace.config.refuses_at_edge(target.host) {
-        return Err(Failure::status(404, ReplyReason::ServiceHost.details()));
-    }
-    let sni_domains = routes
-        .clients
-        .sni_domains
-        .as_ref()
-        .filter(|_| shape.tls.is_some());
-    if sni_domains.is_some_and(|it| it.is_misdirected(shape.server_name(), target.host)) {
-        return Err(Failure::status(421, ReplyReason::Misdirected.details()));
-    }
     let headers = TrustedHeaders::after_edits(target.host, &head.headers);
     let request = ReplayedRequest {
         sampled,
@@ -110,82 +119,102 @@ fn serve_once<'a>(
         },
         removes_forwarded_headers: policy.removes_untrusted && !policy.trusts(shape.ends.peer),
     };
-    if let Some(host) = host {
-        host.check_escaped_slashes(slashes_of(host), routes.filters, &request.view)
-            .map_err(|error| Failure::status(400, error.reply_body()))?;
-    }
     trace.lacks_forwarded_headers = request.view.client.is_none();
-    trace.route = find_route(trace, routes, &request);
-    let route = trace.route.ok_or_else(|| Failure::status(404, ""))?;
-    if let Some(end) = maintenance(trace, route, &sampled.method) {
-        return end;
-    }
-
-    upgrade::negotiate(&head, route).map_err(|reason| match reason {
-        ReplyReason::ConnectDisabled => Failure::status(405, reason.details()),
-        _ => Failure::status(403, reason.details()),
-    })?;
-    let body_max = route.limits.enforced_body();
-    if let Some(max) = body_max.filter(|max| sampled.body_bytes.max(sampled.received_bytes) > *max)
+    let ingress = routes.ingress(trace);
+    let facts = SampledFacts {
+        request: &request,
+        trace: &mut *trace,
+    };
+    let decision = decide(ingress, &request.view, facts).map_err(failure)?;
+    let route = decision.matched.route;
+    trace.route = Some(route);
+    if let Some(page) = decision.maintenance
+        && trace.node.file(&page.file, FileName::NONE).is_ok()
     {
-        return Err(Failure {
-            is_new: sampled.body_bytes <= max,
-            ..Failure::status(413, ReplyReason::BodyTooLarge.details())
-        });
+        return match page.status(request.view.method) {
+            status @ 400.. => Err(Failure::status(status, "maintenance page")),
+            status => Ok(End::Respond(status)),
+        };
     }
+    decision.admission.map_err(|rejection| Failure {
+        // Skein 0.3 saw only the declared length of a body.
+        is_new: rejection == Rejection::BodyTooLarge
+            && Some(sampled.body_bytes) <= route.limits.enforced_body(),
+        ..failure(rejection)
+    })?;
+    let scheme = headers.first_scheme();
     match filters::pass(trace, route.filters.chain(routes.filters), Some(&request))? {
         Some(reply) => Ok(reply),
-        None => act(trace, route, sampled, &target, headers.first_scheme()),
+        None => act(trace, route, decision.handler, sampled, &target, scheme),
     }
 }
 
-/// The outcome while the route's maintenance page exists on this node.
-fn maintenance<'a>(
-    trace: &Trace<'a>,
-    route: &Route,
-    method: &Method,
-) -> Option<Result<End<'a>, Failure>> {
-    let page = route.maintenance.as_ref()?;
-    trace.node.file(&page.file, FileName::NONE).ok()?;
-    let is_read = matches!(*method, Method::GET | Method::HEAD);
-    Some(match page.is_success && is_read {
-        true => Ok(End::Respond(200)),
-        false => Err(Failure::status(503, "maintenance page")),
-    })
+fn failure(rejection: Rejection) -> Failure {
+    let details = match rejection {
+        Rejection::NoRoute => "",
+        _ => rejection.details(),
+    };
+    Failure {
+        is_new: rejection == Rejection::AmbiguousCall,
+        ..Failure::status(rejection.status(), details)
+    }
 }
 
-/// The router decides, unless a route reads something that the rebuilt head lacks.
-fn find_route<'a>(
-    trace: &mut Trace<'a>,
-    routes: Routes<'a, '_>,
-    request: &ReplayedRequest<'_>,
-) -> Option<&'a Arc<Route>> {
-    let host = routes.router.virtual_host(request.view.host)?;
-    let found = routes
-        .router
-        .route_with_filters(routes.filters, &request.view);
-    if let Some(preflight) = found.filter(|found| found.is_filters_only) {
-        return Some(preflight.route);
+/// What the sample shows of a request. Routes that it cannot decide are entered in the trace.
+struct SampledFacts<'r, 't, 'a> {
+    request: &'r ReplayedRequest<'r>,
+    trace: &'t mut Trace<'a>,
+}
+
+impl<'r> Facts<'r> for SampledFacts<'r, '_, '_> {
+    fn body_length(&self) -> Option<u64> {
+        let sampled = self.request.sampled;
+        Some(sampled.body_bytes.max(sampled.received_bytes))
     }
-    let found = found.map_or(usize::MAX, |found| found.route.index);
-    for (index, (conditions, route)) in host.routes().enumerate() {
-        let result = match index <= found && request.is_complete_for(conditions) {
-            true => Ok(index == found),
-            false => request.matches(conditions),
-        };
-        match result {
-            Ok(true) => {
-                trace.names_path = names(&conditions.path, request.view.path);
-                return Some(route);
-            }
-            Ok(false) => {}
-            Err(input) => trace.undecided_routes.push(UndecidedRoute {
-                input,
-                identity: format!("{conditions:#} {}", route.action),
-            }),
+
+    fn upgrade_offers(&self) -> Option<impl Iterator<Item = &'r str>> {
+        upgrade_offers(self.request.headers, self.request.sampled.version)
+    }
+
+    fn is_multiplexed(&self) -> bool {
+        self.request.sampled.version >= Version::HTTP_2
+    }
+
+    /// The router decides, unless a route reads something that the rebuilt head lacks.
+    fn find_route<'c>(
+        &mut self,
+        host: &'c Arc<VirtualHost>,
+        listener: &[Arc<FilterConfig>],
+        view: &RequestView<'_>,
+    ) -> Option<RouteMatch<'c>> {
+        let found = host.find(listener, view);
+        if found.is_some_and(|found| found.is_filters_only) {
+            return found;
         }
+        let found = found.map_or(usize::MAX, |found| found.route.index);
+        for (index, (conditions, route)) in host.routes().enumerate() {
+            let result = match index <= found && self.request.is_complete_for(conditions) {
+                true => Ok(index == found),
+                false => self.request.matches(conditions),
+            };
+            match result {
+                Ok(true) => {
+                    self.trace.names_path = names(&conditions.path, view.path);
+                    return Some(RouteMatch {
+                        route,
+                        virtual_host: host,
+                        is_filters_only: false,
+                    });
+                }
+                Ok(false) => {}
+                Err(input) => self.trace.undecided_routes.push(UndecidedRoute {
+                    input,
+                    identity: format!("{conditions:#} {}", route.action),
+                }),
+            }
+        }
+        None
     }
-    None
 }
 
 fn names(condition: &PathCondition, path: &str) -> bool {
@@ -199,13 +228,15 @@ fn names(condition: &PathCondition, path: &str) -> bool {
 fn act<'a>(
     trace: &mut Trace<'a>,
     route: &Route,
+    handler: Handler<'_>,
     sampled: &Request,
     target: &Target<'_>,
     scheme: &str,
 ) -> Result<End<'a>, Failure> {
     let invalid = |_| Failure::status(500, ReplyReason::InvalidRewrite.details());
-    match &route.action {
-        Action::Forward(split) => {
+    match handler {
+        Handler::NotFound => Err(failure(Rejection::NoRoute)),
+        Handler::Forward(split) => {
             trace.upstream_path = route
                 .rewrite
                 .path
@@ -214,7 +245,7 @@ fn act<'a>(
                 .into();
             Ok(End::Forward(split.clone()))
         }
-        Action::Files(action) => {
+        Handler::Files(action) => {
             let (path, rewrite) = (&target.path, &route.rewrite.path);
             trace.upstream_path = rewrite.apply(path).map_err(invalid)?.into();
             Ok(match find_file(trace, action, sampled)? {
@@ -231,7 +262,7 @@ fn act<'a>(
                 end => end,
             })
         }
-        Action::Respond(response) => match response.status {
+        Handler::Respond(response) => match response.status {
             status @ 400.. => Err(Failure::status(status, "direct response")),
             status @ (300..=303 | 307 | 308) => {
                 let mut headers = response.headers.iter();
@@ -241,7 +272,7 @@ fn act<'a>(
             }
             status => Ok(End::Respond(status)),
         },
-        Action::Redirect(redirect) => {
+        Handler::Redirect(redirect) => {
             let url = RequestUrl {
                 scheme,
                 host: target.host,

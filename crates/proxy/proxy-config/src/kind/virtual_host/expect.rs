@@ -1,6 +1,7 @@
 //! Runs the `expect` tests of a virtual host.
 //!
-//! No request is sent. A test's result depends only on its own virtual host.
+//! No request is sent. A test's result depends only on its own virtual host, so it asserts the
+//! handler of the decision. The steps before that read the Defaults, Services and the disk.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,10 +13,10 @@ use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::kind::filter::FilterConfig;
 use crate::kind::split::Split;
-use crate::kind::virtual_host::action::Action;
-use crate::kind::virtual_host::route::Route;
-use crate::kind::virtual_host::router::VirtualHost;
+use crate::kind::virtual_host::decision::{Decision, Facts, Handler, decide_in};
+use crate::kind::virtual_host::router::{RouteMatch, VirtualHost};
 use crate::matching::RequestView;
 use crate::matching::headers::TextHeaders;
 use crate::policy::redirect::RequestUrl;
@@ -127,7 +128,7 @@ impl Expectation {
     }
 
     /// Runs the test against the compiled virtual host, and returns the error if it fails.
-    pub(super) fn run(&self, namespace: &Arc<str>, host: &VirtualHost) -> Option<String> {
+    pub(super) fn run(&self, namespace: &Arc<str>, host: &Arc<VirtualHost>) -> Option<String> {
         self.route(namespace, host).unwrap_or_else(|error| {
             let uri = &self.get;
             (self.status != Some(INVALID_PATH)).then(|| {
@@ -138,7 +139,11 @@ impl Expectation {
         })
     }
 
-    fn route(&self, namespace: &Arc<str>, host: &VirtualHost) -> Result<Option<String>, PathError> {
+    fn route(
+        &self,
+        namespace: &Arc<str>,
+        host: &Arc<VirtualHost>,
+    ) -> Result<Option<String>, PathError> {
         let uri = &*self.get;
         let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
         // The listener's setting is not known here.
@@ -172,7 +177,8 @@ impl Expectation {
             .client_ip
             .map(|it| format!(" from {it}"))
             .unwrap_or_default();
-        let mismatch = self.mismatch(namespace, host.route(&request), &request_url);
+        let decision = decide_in(host, &[], &request, WithoutListener).ok();
+        let mismatch = self.mismatch(namespace, decision, &request_url);
         Ok(mismatch
             .map(|it| format!("{method} {uri}{from} {it}; fix the routes or the expectation")))
     }
@@ -180,10 +186,10 @@ impl Expectation {
     fn mismatch(
         &self,
         namespace: &Arc<str>,
-        chosen: Option<&Arc<Route>>,
+        decision: Option<Decision<'_, '_>>,
         request_url: &RequestUrl<'_>,
     ) -> Option<String> {
-        let found = match chosen {
+        let found = match decision.map(|it| it.matched.route) {
             None => "no route matches".to_owned(),
             Some(route) => format!(
                 "routes[{}] matches: {}",
@@ -191,37 +197,47 @@ impl Expectation {
                 route.action.describe(request_url)
             ),
         };
-        let (matches, wanted) = match (&self.to, &self.redirect) {
-            (None, None) => {
-                let status = self.status.unwrap_or(NO_ROUTE);
-                let found = chosen.map_or(Some(NO_ROUTE), |route| route.action.status());
-                (found == Some(status), format!("status {status}"))
-            }
-            (None, Some(url)) => {
-                let matches = chosen.is_some_and(|route| match &route.action {
-                    Action::Redirect(redirect) => redirect
-                        .location(request_url)
-                        .is_ok_and(|location| is_same_url(&location, url)),
-                    Action::Forward(_) | Action::Respond(_) | Action::Files(_) => false,
-                });
-                (matches, url.clone())
-            }
-            (Some(expected), _) => {
-                let name = expected.reference().resolve(namespace);
-                let matches = chosen.is_some_and(|route| {
-                    let is_wanted = |to: &Split| {
-                        let mut targets = to.targets.iter();
-                        targets.any(|target| match &target.cluster.service {
-                            Some(service) => service.name == name,
-                            None => target.cluster.name == name,
-                        })
-                    };
-                    route.action.split().is_some_and(is_wanted)
-                });
-                (matches, expected.to_string())
-            }
+        let goes_to = |split: &Split| {
+            let name = self.to.as_ref().map(|it| it.reference().resolve(namespace));
+            split.targets.iter().any(|target| {
+                let service = target.cluster.service.as_ref();
+                Some(service.map_or(&target.cluster.name, |it| &it.name)) == name.as_ref()
+            })
+        };
+        let matches = match decision.map_or(Handler::NotFound, |it| it.handler) {
+            Handler::Forward(split) => goes_to(split),
+            Handler::Files(action) => action.to.as_ref().is_some_and(goes_to),
+            Handler::Respond(response) => self.status == Some(response.status),
+            Handler::Redirect(redirect) => match &self.redirect {
+                Some(url) => (redirect.location(request_url)).is_ok_and(|it| is_same_url(&it, url)),
+                None => self.status == Some(redirect.status),
+            },
+            Handler::NotFound => self.status == Some(NO_ROUTE),
+        };
+        let wanted = match (&self.to, &self.redirect) {
+            (Some(cluster), _) => cluster.to_string(),
+            (None, Some(url)) => url.clone(),
+            (None, None) => format!("status {}", self.status.unwrap_or(NO_ROUTE)),
         };
         (!matches).then(|| format!("should go to {wanted}, but {found}"))
+    }
+}
+
+/// The listener's filters are unknown, so a CORS preflight takes the route that it matches.
+struct WithoutListener;
+
+impl Facts<'_> for WithoutListener {
+    fn find_route<'c>(
+        &mut self,
+        host: &'c Arc<VirtualHost>,
+        _: &[Arc<FilterConfig>],
+        request: &RequestView<'_>,
+    ) -> Option<RouteMatch<'c>> {
+        Some(RouteMatch {
+            route: host.route(request)?,
+            virtual_host: host,
+            is_filters_only: false,
+        })
     }
 }
 

@@ -136,6 +136,22 @@ impl VirtualHost {
         self.own_filters().iter().chain(of_routes)
     }
 
+    /// The route of a request on a listener with these filters. A CORS preflight may take that of
+    /// the request that it announces.
+    #[inline]
+    pub fn find<'a>(
+        self: &'a Arc<Self>,
+        listener: &[Arc<FilterConfig>],
+        request: &RequestView<'_>,
+    ) -> Option<RouteMatch<'a>> {
+        let preflight = self.preflight_route(listener, request);
+        Some(RouteMatch {
+            route: preflight.or_else(|| self.route_with_filters(listener, request))?,
+            virtual_host: self,
+            is_filters_only: preflight.is_some(),
+        })
+    }
+
     /// The first route that matches.
     pub fn route(&self, request: &RequestView<'_>) -> Option<&Arc<Route>> {
         self.route_with_filters(&[], request)
@@ -305,26 +321,7 @@ impl Router {
         listener: &[Arc<FilterConfig>],
         request: &RequestView<'_>,
     ) -> Option<RouteMatch<'_>> {
-        let (host, port) = split_host(request.host).ok()?;
-        self.route_by_host(&host, port, listener, request)
-    }
-
-    /// The same, with the result of [`split_host`] for the request's host.
-    #[inline]
-    pub fn route_by_host(
-        &self,
-        host: &str,
-        port: Option<u16>,
-        listener: &[Arc<FilterConfig>],
-        request: &RequestView<'_>,
-    ) -> Option<RouteMatch<'_>> {
-        let virtual_host = self.find_host(host, port)?;
-        let preflight = virtual_host.preflight_route(listener, request);
-        Some(RouteMatch {
-            route: preflight.or_else(|| virtual_host.route_with_filters(listener, request))?,
-            virtual_host,
-            is_filters_only: preflight.is_some(),
-        })
+        self.virtual_host(request.host)?.find(listener, request)
     }
 
     /// The virtual host for `host`, in Envoy's order: an exact domain, the longest `*.x`, the
@@ -335,7 +332,8 @@ impl Router {
         self.find_host(&host, port)
     }
 
-    fn find_host(&self, host: &str, port: Option<u16>) -> Option<&Arc<VirtualHost>> {
+    /// The same, with the result of [`split_host`].
+    pub(crate) fn find_host(&self, host: &str, port: Option<u16>) -> Option<&Arc<VirtualHost>> {
         // Usually no domain has a port, so there is only one table to search.
         let with_port = port.and_then(|port| self.by_port.get(&port));
         let tables = [with_port, Some(&self.hosts)];

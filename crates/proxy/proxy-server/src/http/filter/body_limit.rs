@@ -1,13 +1,13 @@
 //! The filter for a route's `max_request_body`.
 //!
-//! A body with a known length is checked before anything is forwarded. Any other is counted as it
-//! streams through.
+//! It counts a body of unknown length as it streams through. The decision checks a known length.
 
 use std::task::{Context, Poll};
 
+use proxy_config::decision::Rejection;
 use proxy_filters::{BodyChunk, BodyFilter};
 
-use super::stage::{BodyStage, Decision, Stage};
+use super::stage::{BodyStage, Stage};
 use crate::http::reply::{LocalReply, ReplyReason};
 use crate::http::request::context::RequestContext;
 use crate::protocol::message::Framing;
@@ -18,28 +18,16 @@ pub(super) struct BodyLimit {
 }
 
 impl BodyLimit {
-    /// `None` unless the request has a body, and its route enforces a limit.
+    /// `None` unless the request has a body of unknown length, and its route enforces a limit.
     pub(super) fn for_request(context: &RequestContext<'_>) -> Option<Self> {
         let bytes_max = context.route.limits.enforced_body()?;
-        (context.framing != Framing::Empty).then_some(Self { bytes_max })
+        (context.framing == Framing::Chunked).then_some(Self { bytes_max })
     }
 }
 
 impl Stage for BodyLimit {
-    fn on_request<'a>(&'a self, context: &'a mut RequestContext<'_>) -> Decision<'a> {
-        match context.framing {
-            Framing::Length(length) if length > self.bytes_max => {
-                Decision::Reply(LocalReply::error(ReplyReason::BodyTooLarge))
-            }
-            _ => Decision::Continue,
-        }
-    }
-
-    fn request_body(&self, context: &RequestContext<'_>) -> Option<BodyStage> {
-        match context.framing {
-            Framing::Length(_) => None,
-            _ => Some(Box::new(RemainingBytes(self.bytes_max))),
-        }
+    fn request_body(&self, _: &RequestContext<'_>) -> Option<BodyStage> {
+        Some(Box::new(RemainingBytes(self.bytes_max)))
     }
 }
 
@@ -53,7 +41,9 @@ impl BodyFilter<LocalReply> for RemainingBytes {
         chunk: &mut BodyChunk,
     ) -> Poll<Result<(), Box<LocalReply>>> {
         let Some(remaining) = self.0.checked_sub(chunk.data.len() as u64) else {
-            return Poll::Ready(Err(LocalReply::error(ReplyReason::BodyTooLarge)));
+            return Poll::Ready(Err(LocalReply::error(ReplyReason::Rejected(
+                Rejection::BodyTooLarge,
+            ))));
         };
         self.0 = remaining;
         Poll::Ready(Ok(()))

@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use bytes::BytesMut;
+use proxy_config::decision::Rejection;
 use proxy_filters::BodyChunk;
 
 use crate::http::reply::{LocalReply, ReplyReason};
@@ -34,7 +35,9 @@ pub(crate) async fn read_prefix<W: ResponseWriter>(
     let limit = context.route.limits.body.unwrap_or(u64::MAX);
     match context.framing {
         Framing::Empty => return Ok(()),
-        Framing::Length(length) if length > limit => return Err(ReplyReason::BodyTooLarge.into()),
+        Framing::Length(length) if length > limit => {
+            return Err(ReplyReason::Rejected(Rejection::BodyTooLarge).into());
+        }
         _ => {}
     }
     let (state, is_untouched) = (context.upload, body.is_untouched());

@@ -1,4 +1,4 @@
-//! Protocol upgrades and CONNECT: whether a request may upgrade, and whether the upstream accepted.
+//! Protocol upgrades and CONNECT: the handshake with the upstream.
 //!
 //! This bridges HTTP/1.1 (RFC 9110, 7.8) and HTTP/2 (RFC 8441). An extended CONNECT arrives here in
 //! its HTTP/1.1 form, as a GET with `Upgrade`. Nothing that the client sends after its request goes
@@ -6,71 +6,17 @@
 
 mod handshake;
 
-use http::{HeaderValue, Method, StatusCode, Version, header};
+use http::{HeaderValue, StatusCode, Version, header};
 use http_head::{HeaderList, Token};
-use proxy_config::compiled::Route;
 use rand::Rng;
 
 use super::outcome::ExchangeEnd;
-use crate::http::reply::ReplyReason;
-use crate::http::request::context::RequestContext;
-use crate::protocol::hop_by_hop::connection_tokens;
+use crate::protocol::hop_by_hop::upgrade_protocols;
 use crate::protocol::io::ResponseError;
-use crate::protocol::message::{Framing, HeadError, RequestHead, ResponseHead, Upgrade};
+use crate::protocol::message::{HeadError, RequestHead, ResponseHead, Upgrade};
 
 /// WebSocket's upgrade token (RFC 6455, 11.2).
 const WEBSOCKET: &str = "websocket";
-
-/// The upgrade that a request asks for and its route allows. `None` means that the request is
-/// forwarded as an ordinary one.
-pub(crate) fn negotiate<'a>(
-    head: &'a RequestHead,
-    route: &'a Route,
-) -> Result<Option<Upgrade<'a>>, ReplyReason> {
-    if head.method == Method::CONNECT {
-        return match route.upgrades.connect() {
-            true => Ok(Some(Upgrade::Connect)),
-            false => Err(ReplyReason::ConnectDisabled),
-        };
-    }
-    let is_requested = head.headers.contains_key(Token::Upgrade)
-        && head.version != Version::HTTP_10
-        && head.method != Method::HEAD
-        && connection_tokens(&head.headers).any(|token| token.eq_ignore_ascii_case("upgrade"));
-    if !is_requested {
-        return Ok(None);
-    }
-    if let Some(name) = protocols(&head.headers).find_map(|name| route.upgrades.protocol(name)) {
-        return Ok(Some(Upgrade::Protocol(name)));
-    }
-    // An HTTP/1.1 upgrade can be ignored. In HTTP/2, any 2xx response would accept it.
-    let is_http2 = head.version >= Version::HTTP_2;
-    let is_websocket = protocols(&head.headers).any(|name| name.eq_ignore_ascii_case(WEBSOCKET));
-    let forwards = route.action.split().is_some();
-    let responds_2xx =
-        route.action.status().is_some_and(|status| status < 300) || route.action.files().is_some();
-    if (forwards && (is_http2 || is_websocket)) || (is_http2 && responds_2xx) {
-        return Err(ReplyReason::UpgradeDisabled);
-    }
-    Ok(None)
-}
-
-/// Whether a client could use a built-in upgrade to send its body past the route's buffer.
-pub(crate) fn would_evade_buffer(context: &RequestContext<'_>) -> bool {
-    context.route.upgrades.is_built_in()
-        && context.route.limits.buffering.request > 0
-        && context.received.version < Version::HTTP_2
-        && context.framing != Framing::Empty
-}
-
-/// The protocols in `Upgrade`, in order of preference.
-fn protocols(headers: &HeaderList) -> impl Iterator<Item = &str> {
-    let values = headers.get_all(Token::Upgrade);
-    values
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','))
-        .map(str::trim)
-}
 
 /// Whether a 101 with these headers switches to the protocol `name`. Old servers add a version, or
 /// confirm a WebSocket only by its accept value.
@@ -78,7 +24,7 @@ fn switches_to(name: &str, headers: &HeaderList) -> bool {
     if !headers.contains_key(Token::Upgrade) {
         return name == WEBSOCKET && headers.contains_key(header::SEC_WEBSOCKET_ACCEPT);
     }
-    protocols(headers).any(|chosen| {
+    upgrade_protocols(headers).any(|chosen| {
         let unversioned = chosen.split_once('/').map_or(chosen, |(name, _)| name);
         chosen.eq_ignore_ascii_case(name) || unversioned.eq_ignore_ascii_case(name)
     })

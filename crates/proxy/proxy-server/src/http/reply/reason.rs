@@ -5,6 +5,7 @@
 //! The texts go to clients, so they never contain addresses or other internals.
 
 use http::StatusCode;
+use proxy_config::decision::Rejection;
 use tls::TlsErrorKind;
 
 use crate::protocol::message::HeadError;
@@ -18,14 +19,10 @@ pub(crate) enum ReplyReason {
     InvalidHead(HeadError),
     /// The request body is invalid, for the given reason.
     InvalidBody(&'static str),
-    /// The request body exceeds the route's limit.
-    BodyTooLarge,
+    /// The config rejects the request.
+    Rejected(Rejection),
     /// The request body has no declared length, and exceeds the buffer that would measure it.
     LengthRequired,
-    /// The route does not allow CONNECT.
-    ConnectDisabled,
-    /// The route does not allow an upgrade to that protocol.
-    UpgradeDisabled,
     /// The request head, or the whole request, did not arrive in time.
     RequestTimeout,
     /// The request body stalled.
@@ -36,12 +33,6 @@ pub(crate) enum ReplyReason {
     BufferOverflow,
     /// The request's listener, route or cluster was removed, and the drain timeout expired.
     Drained,
-    /// No virtual host or route matches.
-    NoRoute,
-    /// The host does not belong to the server name of the TLS connection.
-    Misdirected,
-    /// A client of the edge has sent a host under `.skein`.
-    ServiceHost,
     /// A local caller's request goes nowhere.
     Outbound(OutboundError),
     /// The route's rewrite or redirect produced an invalid path.
@@ -146,8 +137,11 @@ impl ReplyReason {
             Self::InvalidHead(HeadError::Version) => RejectReason::Version,
             Self::InvalidHead(HeadError::TransferCoding) => RejectReason::TransferCoding,
             Self::InvalidBody(_) => RejectReason::MalformedBody,
-            Self::BodyTooLarge | Self::LengthRequired => RejectReason::BodyTooLarge,
-            Self::ConnectDisabled => RejectReason::Connect,
+            Self::Rejected(Rejection::BodyTooLarge) | Self::LengthRequired => {
+                RejectReason::BodyTooLarge
+            }
+            Self::Rejected(Rejection::ConnectDisabled) => RejectReason::Connect,
+            Self::Rejected(rejection) if rejection.status() == 400 => RejectReason::MalformedHead,
             Self::RequestTimeout | Self::BodyTimeout => RejectReason::Timeout,
             _ => return None,
         })
@@ -161,14 +155,17 @@ impl ReplyReason {
             Self::InvalidBody(details) => return describe_head_error(HeadError::Malformed(details)),
             Self::TlsHandshake(kind) => return describe_tls_error(kind),
             Self::NodeHandshake(kind) => return describe_node_tls_error(kind),
-            Self::BodyTooLarge => (413, DownstreamProtocolError, "http_request_error",
-                "the request body is too large (see max_request_body)"),
+            Self::Rejected(rejection) => {
+                let (flag, error_type) = match (rejection, rejection.status()) {
+                    (Rejection::UpgradeDisabled, _) => (DownstreamProtocolError, "http_upgrade_failed"),
+                    (_, 404) => (NoRoute, "destination_not_found"),
+                    (_, 421) => (NoRoute, "http_request_error"),
+                    _ => (DownstreamProtocolError, "http_request_error"),
+                };
+                (rejection.status(), flag, error_type, rejection.details())
+            }
             Self::LengthRequired => (411, DownstreamProtocolError, "http_request_error",
                 "a request body of this size needs Content-Length (see buffering)"),
-            Self::ConnectDisabled => (405, DownstreamProtocolError, "http_request_error",
-                "CONNECT is not enabled on this route (see upgrades)"),
-            Self::UpgradeDisabled => (403, DownstreamProtocolError, "http_upgrade_failed",
-                "this upgrade is not enabled on this route (see upgrades)"),
             Self::RequestTimeout => (408, RequestTimeout, "http_request_error",
                 "the request did not arrive in time (see head_timeout and request_timeout)"),
             Self::BodyTimeout => (408, StreamIdleTimeout, "http_request_error",
@@ -178,11 +175,6 @@ impl ReplyReason {
                 "too many request bodies are being buffered (see max_buffer_memory)"),
             Self::Drained => (503, DrainTimeout, "proxy_internal_response",
                 "the listener, route or cluster was removed, and the drain timeout expired"),
-            Self::NoRoute => (404, NoRoute, "destination_not_found", "no route matches"),
-            Self::Misdirected => (421, NoRoute, "http_request_error",
-                "this host needs a connection with its own server name (see sni_domains)"),
-            Self::ServiceHost => (404, NoRoute, "destination_not_found",
-                "hosts under .skein are served only to services"),
             Self::Outbound(error) => error.describe(),
             Self::InvalidRewrite => (500, NoRoute, "proxy_configuration_error",
                 "the route rewrites this path to an invalid one"),
@@ -238,8 +230,7 @@ impl OutboundError {
                 "the caller has no service identity"),
             Self::UnknownService => (404, NoRoute, "destination_not_found",
                 "no Service has this name (see skein services)"),
-            Self::UnknownPort => (404, NoRoute, "destination_not_found",
-                "the Service does not have this port (see skein services)"),
+            Self::UnknownPort => (404, NoRoute, "destination_not_found", Rejection::UnknownPort.details()),
             Self::ForwardedShortName => (403, FilterDenied, "http_request_denied",
                 "a request with forwarded headers must call a service by its name under .skein"),
             Self::TcpService => (404, NoRoute, "destination_not_found",

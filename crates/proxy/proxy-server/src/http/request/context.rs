@@ -55,14 +55,6 @@ impl<'a> IncomingRequest<'a, '_> {
             client: Some(self.connection.client_ip(self.head)),
         }
     }
-
-    /// Whether the listener serves the target's host only on connections with another SNI.
-    pub(crate) fn is_misdirected(&self, target: &Target<'_>) -> bool {
-        let domains = self.listener.clients.sni_domains.as_deref();
-        (domains.zip(self.connection.tls.as_deref())).is_some_and(|(domains, tls)| {
-            domains.is_misdirected(tls.server_name.as_deref(), target.host)
-        })
-    }
 }
 
 /// Everything about a request that has been routed.

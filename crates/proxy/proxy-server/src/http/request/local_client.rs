@@ -6,6 +6,7 @@ use std::sync::Arc;
 use proxy_config::compiled::{
     ResourceName, SERVICE_DOMAIN, ServicePort, ServiceProtocol, Services,
 };
+use proxy_config::decision::Rejection;
 
 use crate::context::OutboundListener;
 use crate::http::reply::{OutboundError, ReplyReason};
@@ -64,10 +65,10 @@ impl LocalClient {
     /// Why a request with this host has no route.
     pub(crate) fn no_route(&self, services: &Services, host: &str) -> ReplyReason {
         match services.by_host(host).map(|service| service.protocol) {
-            _ if self.service.is_some() => ReplyReason::NoRoute,
+            _ if self.service.is_some() => ReplyReason::Rejected(Rejection::NoRoute),
             None => ReplyReason::Outbound(OutboundError::UnknownService),
             Some(ServiceProtocol::Tcp) => ReplyReason::Outbound(OutboundError::TcpService),
-            Some(_) => ReplyReason::NoRoute,
+            Some(_) => ReplyReason::Rejected(Rejection::NoRoute),
         }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use http::Method;
 use http_head::{HeaderList, Name, Value};
 use proxy_config::compiled::{HttpListener, Route};
-use proxy_config::{Headers, RequestView, RouteMatch, first_scheme};
+use proxy_config::{Headers, RequestView, first_scheme};
 
 use super::forwarded::X_FORWARDED_PROTO;
 use super::target::Target;
@@ -37,22 +37,9 @@ impl<'a> TrustedHeaders<'a> {
         method: &Method,
         target: &Target<'_>,
     ) -> Option<&'l Arc<Route>> {
-        Some(self.find_match(listener, method, target)?.route)
-    }
-
-    /// The same, with the route's virtual host.
-    #[inline(always)]
-    pub(crate) fn find_match<'l>(
-        &self,
-        listener: &'l HttpListener,
-        method: &Method,
-        target: &Target<'_>,
-    ) -> Option<RouteMatch<'l>> {
-        let (router, view) = (&listener.router, self.view(method, target));
-        match target.split_host.filter(|_| self.dialled_host.is_none()) {
-            Some((host, port)) => router.route_by_host(host, port, &listener.filters, &view),
-            None => router.route_with_filters(&listener.filters, &view),
-        }
+        let view = self.view(method, target);
+        let found = listener.router.route_with_filters(&listener.filters, &view);
+        Some(found?.route)
     }
 
     pub(super) fn view<'v>(
