@@ -38,7 +38,6 @@ pub async fn open_when_free(dir: &Path) -> DataDir {
     until("the directory to be free", async || DataDir::open(dir).ok()).await
 }
 
-#[expect(clippy::missing_panics_doc, reason = "a panic fails the test")]
 impl<N: Node> Mesh<N> {
     /// Starts `size` nodes without forming a cluster.
     pub async fn unformed(size: usize, options: N::Options) -> Self {
