@@ -53,6 +53,8 @@ def follow_the_guide(host: Host) -> None:
     for block in code_blocks("store/keys.md", {}):
         if block.startswith("{"):
             host.skein("kv", "import", "--dry-run", stdin=block)
+        elif block.startswith("kind:"):
+            host.skein("apply", "-f", "-", stdin=block)
         elif not block.startswith("skein:"):
             host.run("bash", "-ec", block)
     check_equal("the copy", stored(host, "staging/"), {"region": b"west", "workers": b"5"})
