@@ -12,6 +12,7 @@ const CONFIG: &str = "\
 kind: Service\nname: api\n---\nkind: Service\nname: web\n---\nkind: Service\nname: batch\n---\n\
 kind: Authorization\nname: api\nservice: api\nallow: [{ from: [web] }]\n";
 const URL: &str = "http://api.skein/";
+const UPGRADE: &str = "connection: upgrade\r\nupgrade: chat\r\n";
 
 fn status(caller: &Caller) -> u16 {
     caller.request("GET", URL, &[]).status
@@ -121,8 +122,9 @@ fn a_drain_waits_for_a_request_in_flight_on_a_unix_socket() {
 }
 
 /// Sends a request with these header lines, and returns the instance's end of it.
-fn deliver(caller: &Caller, headers: &str, listener: &UnixListener) -> UnixStream {
-    let head = format!("GET {URL} HTTP/1.1\r\nhost: api.skein\r\n{headers}\r\n");
+fn deliver(service: &str, caller: &Caller, headers: &str, listener: &UnixListener) -> UnixStream {
+    let head =
+        format!("GET http://{service}.skein/ HTTP/1.1\r\nhost: {service}.skein\r\n{headers}\r\n");
     (&caller.stream).write_all(head.as_bytes()).unwrap();
     let mut connections = listener.incoming().map(Result::unwrap);
     let has_request = |mut stream: &UnixStream| stream.read(&mut [0; 4096]).unwrap() > 0;
@@ -131,7 +133,6 @@ fn deliver(caller: &Caller, headers: &str, listener: &UnixListener) -> UnixStrea
 
 #[test]
 fn streams_delay_a_stop_only_while_another_instance_serves() {
-    const UPGRADE: &str = "connection: upgrade\r\nupgrade: chat\r\n";
     let mesh = SecureMesh::for_services(1);
     mesh.apply(CONFIG);
     let node = &mesh.nodes[0];
@@ -149,7 +150,7 @@ fn streams_delay_a_stop_only_while_another_instance_serves() {
 
     let open = |headers, response: &str| {
         let caller = node.connect_as("web", node.service_proxy());
-        let mut served = deliver(&caller, headers, &listener);
+        let mut served = deliver("api", &caller, headers, &listener);
         write!(served, "HTTP/1.1 {response}\r\n").unwrap();
         assert!((&caller.stream).read(&mut [0; 4096]).unwrap() > 0);
         (caller, served)
@@ -171,6 +172,49 @@ fn streams_delay_a_stop_only_while_another_instance_serves() {
         }
         assert!(!stopping.is_finished());
         second.stop();
+    });
+}
+
+#[test]
+fn the_only_instance_gives_an_event_stream_time_to_end() {
+    let mesh = SecureMesh::for_services(1);
+    mesh.apply(CONFIG);
+    let node = &mesh.nodes[0];
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("api.sock");
+    let mut run = Run::start(node.run(&["api", "--unix", path.to_str().unwrap()]));
+    let listener = UnixListener::bind(&path).unwrap();
+    mesh.wait_instances("api", 1);
+    let caller = node.connect_as("web", node.service_proxy());
+    let mut served = deliver("api", &caller, "connection: close\r\n", &listener);
+    let head = b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\r\ndata: first\n\n";
+    served.write_all(head).unwrap();
+    assert!((&caller.stream).read(&mut [0; 4096]).unwrap() > 0);
+
+    // Another Service has only a tunnel. It begins to drain later, and stops first.
+    let other_path = dir.path().join("batch.sock");
+    mesh.apply("kind: Authorization\nname: batch\nservice: batch\nallow: [{ from: [web] }]\n");
+    let mut other = Run::start(node.run(&["batch", "--unix", other_path.to_str().unwrap()]));
+    let other_listener = UnixListener::bind(&other_path).unwrap();
+    mesh.wait_instances("batch", 1);
+    let tunnel = node.connect_as("web", node.service_proxy());
+    let mut upgraded = deliver("batch", &tunnel, UPGRADE, &other_listener);
+    write!(
+        upgraded,
+        "HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}\r\n"
+    )
+    .unwrap();
+    assert!((&tunnel.stream).read(&mut [0; 4096]).unwrap() > 0);
+
+    std::thread::scope(|scope| {
+        let stopping = scope.spawn(|| run.stop());
+        mesh.wait_instances("api", 0);
+        other.stop();
+        assert!(!stopping.is_finished());
+        served.write_all(b"data: last\n\n").unwrap();
+        drop(served);
+        let rest = std::io::read_to_string(&caller.stream).unwrap();
+        assert!(rest.contains("data: last"), "{rest}");
     });
 }
 

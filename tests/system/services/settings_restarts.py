@@ -41,8 +41,9 @@ def upload(requests, call):
     print("uploading", flush=True)
     return b"".join(requests)
 def slow(request, call):
+    call.send_initial_metadata(())
     print("working", flush=True)
-    time.sleep(4)
+    time.sleep(15)  # longer than the drain waits for streams
     print("worked", flush=True)
     return b"done"
 methods = dict(Watch=grpc.unary_stream_rpc_method_handler(watch), Slow=grpc.unary_unary_rpc_method_handler(slow),

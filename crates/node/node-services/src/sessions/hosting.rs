@@ -31,7 +31,10 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SLOW_START: Duration = Duration::from_secs(5);
 /// How long a healthy instance waits for a response from the store before it starts without one.
 const REGISTRATION_WAIT: Duration = Duration::from_secs(3);
-/// How long streams delay the stop of a Service's last instance, and how long they outlast it.
+/// How long event streams and gRPC streams, which may end by themselves, delay the stop of a
+/// Service's last instance.
+const STREAM_DRAIN: Duration = Duration::from_secs(10);
+/// How long tunnels delay that stop, and how long streams and tunnels outlast it.
 const STREAM_GRACE: Duration = Duration::from_secs(1);
 
 /// The instance of a session.
@@ -125,13 +128,16 @@ impl Hosting<'_> {
     /// Streams may never finish, and without another instance the Service is down while the drain
     /// waits for them.
     async fn until_streams_block_service(&self, instance: &LocalInstance) {
+        let started = Instant::now();
         let has_only_streams = || instance.calls().all(HostedInstance::has_only_streams);
+        let has_only_tunnels = || instance.calls().all(HostedInstance::has_only_tunnels);
         loop {
             // A unary gRPC call looks like a stream for a moment, so check twice.
             let had_only_streams = has_only_streams();
             sleep(STREAM_GRACE).await;
             if had_only_streams
                 && has_only_streams()
+                && (has_only_tunnels() || started.elapsed() >= STREAM_DRAIN)
                 && let Some(service) = self.catalog.config().services.get(self.service)
                 && !self
                     .catalog

@@ -105,6 +105,8 @@ pub(crate) struct Progress {
     at: Cell<Instant>,
     /// The number of directions that have sent all they have, and wait for more.
     pub(crate) quiet: Cell<u8>,
+    /// Part of the response body has been relayed.
+    pub(crate) has_response_data: Cell<bool>,
 }
 
 impl Progress {
@@ -113,6 +115,7 @@ impl Progress {
         Self {
             at: Cell::new(now),
             quiet: Cell::new(0),
+            has_response_data: Cell::new(false),
         }
     }
 

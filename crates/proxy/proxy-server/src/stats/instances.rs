@@ -40,19 +40,32 @@ pub(crate) struct InstanceState {
     pub(crate) calls: OnceLock<CallStats>,
     started: AtomicU64,
     finished: AtomicU64,
-    /// The calls in flight that may never finish.
+    /// The calls in flight of [`CallKind::Stream`].
     streams: AtomicU64,
+    /// The calls in flight of [`CallKind::Tunnel`].
+    tunnels: AtomicU64,
     ending_streams: Notify,
     is_closed: AtomicBool,
     is_failing: AtomicBool,
     closing: Notify,
 }
 
+/// Whether a call ends by itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CallKind {
+    /// It does, as far as is known.
+    Request,
+    /// An event stream or a gRPC stream, which may or may not.
+    Stream,
+    /// An upgraded or TCP connection, which stays open even while it is idle.
+    Tunnel,
+}
+
 /// Counts a call as in flight until it is dropped.
 #[derive(Debug)]
 pub(crate) struct CallGuard<'a> {
     instance: &'a InstanceState,
-    is_stream: bool,
+    kind: CallKind,
 }
 
 /// By service and instance id.
@@ -70,6 +83,7 @@ impl HostedInstances {
             started: AtomicU64::new(0),
             finished: AtomicU64::new(0),
             streams: AtomicU64::new(0),
+            tunnels: AtomicU64::new(0),
             ending_streams: Notify::new(),
             is_closed: AtomicBool::new(false),
             is_failing: AtomicBool::new(false),
@@ -125,7 +139,13 @@ impl HostedInstance {
 
     /// Whether every call in flight is a tunnel, a TCP connection, an event stream or a gRPC stream.
     pub fn has_only_streams(&self) -> bool {
-        self.in_flight() <= self.state.streams.load(Ordering::SeqCst)
+        let tunnels = self.state.tunnels.load(Ordering::SeqCst);
+        self.in_flight() <= tunnels + self.state.streams.load(Ordering::SeqCst)
+    }
+
+    /// Whether every call in flight is a tunnel or a TCP connection.
+    pub fn has_only_tunnels(&self) -> bool {
+        self.in_flight() <= self.state.tunnels.load(Ordering::SeqCst)
     }
 
     /// Resets the streams that are in flight, except TCP connections.
@@ -162,7 +182,7 @@ impl InstanceState {
         self.started.fetch_add(1, Ordering::SeqCst);
         let guard = CallGuard {
             instance: self,
-            is_stream: false,
+            kind: CallKind::Request,
         };
         (!self.is_closed()).then_some(guard)
     }
@@ -194,12 +214,12 @@ impl InstanceState {
 }
 
 impl CallGuard<'_> {
-    /// Awaits `work`, and counts the call as a stream while `is_stream` holds. Returns `None` if it
+    /// Awaits `work`, and counts the call by its current `kind`. Returns `None` if it
     /// `may_end`, and the instance's streams are ended.
     pub(crate) async fn run<F: Future>(
         &mut self,
         mut work: Pin<&mut F>,
-        is_stream: impl Fn() -> bool,
+        kind: impl Fn() -> CallKind,
         may_end: bool,
     ) -> Option<F::Output> {
         let mut ending = pin!(self.instance.ending_streams.notified());
@@ -207,8 +227,8 @@ impl CallGuard<'_> {
             if let Poll::Ready(output) = work.as_mut().poll(cx) {
                 return Poll::Ready(Some(output));
             }
-            self.set_stream(is_stream());
-            if self.is_stream && may_end {
+            self.set_kind(kind());
+            if self.kind != CallKind::Request && may_end {
                 ending.as_mut().poll(cx).map(|()| None)
             } else {
                 Poll::Pending
@@ -217,19 +237,28 @@ impl CallGuard<'_> {
         .await
     }
 
-    fn set_stream(&mut self, is_stream: bool) {
-        let streams = &self.instance.streams;
-        match (std::mem::replace(&mut self.is_stream, is_stream), is_stream) {
-            (false, true) => _ = streams.fetch_add(1, Ordering::SeqCst),
-            (true, false) => _ = streams.fetch_sub(1, Ordering::SeqCst),
-            _ => {}
+    fn set_kind(&mut self, kind: CallKind) {
+        let previous = std::mem::replace(&mut self.kind, kind);
+        if previous == kind {
+            return;
+        }
+        let counter = |kind| match kind {
+            CallKind::Request => None,
+            CallKind::Stream => Some(&self.instance.streams),
+            CallKind::Tunnel => Some(&self.instance.tunnels),
+        };
+        if let Some(counter) = counter(previous) {
+            counter.fetch_sub(1, Ordering::SeqCst);
+        }
+        if let Some(counter) = counter(kind) {
+            counter.fetch_add(1, Ordering::SeqCst);
         }
     }
 }
 
 impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
-        self.set_stream(false);
+        self.set_kind(CallKind::Request);
         self.instance.finished.fetch_add(1, Ordering::SeqCst);
     }
 }

@@ -118,6 +118,7 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
             }
         }
         self.add_affinity_cookie();
+        request.begin_response(self.client.response, framing);
         self.record_head(status, grpc_status.flatten());
         let _sampled = match request.is_mirror {
             true => None,
@@ -152,7 +153,6 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
 
     /// Records the head that is about to be relayed. `status` is the one before any filter.
     fn record_head(&mut self, status: StatusCode, grpc_status: Option<u16>) {
-        self.request.begin_response(self.client.response);
         self.record.upstream_status = status.as_u16();
         self.record.status = self.client.response.status.as_u16();
         self.record.grpc_status = grpc_status;

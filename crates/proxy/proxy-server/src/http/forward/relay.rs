@@ -41,6 +41,7 @@ pub(crate) async fn relay(
             Ok(Step::Data(count)) => {
                 let sent = client.forward(upstream, count).await;
                 sent.map_err(|_| RelayError::Client)?;
+                progress.has_response_data.set(true);
                 // If data is always available, this is the only place that records progress.
                 if !upstream.is_finished() {
                     progress.mark();

@@ -108,9 +108,10 @@ impl<'a> UpstreamRequest<'a> {
 
     /// Records that `response` is about to be relayed.
     #[inline]
-    pub(super) fn begin_response(&self, response: &ResponseHead) {
+    pub(super) fn begin_response(&self, response: &ResponseHead, framing: Framing) {
         self.context.set_phase(Phase::Streaming);
         if self.instance.is_some()
+            && matches!(framing, Framing::Chunked | Framing::UntilClose)
             && let Some(kind) = response.headers.get(Token::ContentType)
         {
             let is_stream = STREAM_TYPES.iter().any(|prefix| {

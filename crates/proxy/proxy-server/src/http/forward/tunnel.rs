@@ -48,7 +48,7 @@ pub(super) async fn tunnel<W: ResponseWriter>(
     report_tunnel(exchange.record, context.connection);
     if let Some(instance) = request.instance {
         instance.counters.count_signal(Signal::Success);
-        context.upload.is_stream.set(true);
+        context.upload.is_tunnel.set(true);
     }
     let _sampled = context.sample(exchange.record.status, None);
     from_client.upgrade();

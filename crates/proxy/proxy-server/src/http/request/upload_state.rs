@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use crate::net::timer::Progress;
 use crate::protocol::message::Framing;
+use crate::stats::instances::CallKind;
 
 /// The side that an upload is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +38,9 @@ pub(crate) struct UploadState {
     pub(crate) is_last_attempt: Cell<bool>,
     /// 100 Continue was sent to the client.
     pub(crate) has_sent_continue: Cell<bool>,
-    /// A service instance has accepted a tunnel, or begun a response that may never end.
+    /// A service instance has accepted a tunnel.
+    pub(crate) is_tunnel: Cell<bool>,
+    /// A service instance has begun an event stream or a gRPC response, without a length.
     pub(crate) is_stream: Cell<bool>,
 }
 
@@ -55,6 +58,7 @@ impl UploadState {
             is_resendable: Cell::new(true),
             is_last_attempt: Cell::new(false),
             has_sent_continue: Cell::new(false),
+            is_tunnel: Cell::new(false),
             is_stream: Cell::new(false),
         }
     }
@@ -62,6 +66,24 @@ impl UploadState {
     /// Whether the whole request has been read from the client.
     pub(crate) fn is_complete(&self) -> bool {
         self.completed.get().is_some()
+    }
+
+    /// What is known so far about how a call to a service instance will end.
+    pub(crate) fn call_kind(&self, is_grpc: bool, has_grpc_deadline: bool) -> CallKind {
+        let may_be_endless = if is_grpc {
+            // A unary call may send its headers early, but ends right after its only message.
+            let has_message = self.is_stream.get() && self.progress.has_response_data.get();
+            !has_grpc_deadline && (has_message || self.awaits_client())
+        } else {
+            self.is_stream.get()
+        };
+        if self.is_tunnel.get() {
+            CallKind::Tunnel
+        } else if may_be_endless {
+            CallKind::Stream
+        } else {
+            CallKind::Request
+        }
     }
 
     /// Whether the upload is waiting for more of the body from the client.
