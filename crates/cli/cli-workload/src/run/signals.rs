@@ -63,13 +63,13 @@ impl Signals {
 
     /// Waits for the next signal. It is cancel safe.
     pub(super) async fn next(&self) -> io::Result<Received> {
-        loop {
+        // Readiness changes only when the task yields, which a whole restart may never do.
+        let mut result = self.read();
+        while matches!(&result, Err(error) if error.kind() == io::ErrorKind::WouldBlock) {
             self.readiness.readable().await?;
-            match self.readiness.try_io(|| self.read()) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                result => return result,
-            }
+            result = self.readiness.try_io(|| self.read());
         }
+        result
     }
 
     /// Waits for a signal that would have ended this process. It is cancel safe.
@@ -150,5 +150,21 @@ pub(super) fn die_of(signal: i32) {
     {
         let _ = SigSet::from(signal).thread_unblock();
         let _ = raise(signal);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_pending_signal_comes_before_work_that_is_ready() {
+        let signals = Signals::intercept(false).unwrap();
+        raise(Signal::SIGTERM).unwrap();
+        tokio::select! {
+            biased;
+            received = signals.next() => assert_eq!(received.unwrap().signal, Signal::SIGTERM),
+            () = async {} => panic!("the signal was overtaken"),
+        }
     }
 }
