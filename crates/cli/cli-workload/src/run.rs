@@ -8,6 +8,7 @@ mod environment;
 pub(crate) mod exec;
 mod flags;
 mod isolation;
+mod pipes;
 mod probe;
 mod processes;
 mod progress;

@@ -21,6 +21,7 @@ use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::oneshot;
 
 use super::exec::Launcher;
+use super::pipes::Pipes;
 use super::settings::Reloadable;
 use super::signals::{self, Received, Signals};
 use super::wrapper;
@@ -201,6 +202,7 @@ impl Reloadable for Child {
         if targets.is_empty() {
             targets.push(self.pid);
         }
+        let (targets, _readers) = Pipes::scan().split(&targets);
         // A helper of the script may have exited meanwhile.
         let results = targets.into_iter().map(|it| kill(it, signal));
         Ok(results.reduce(Result::or).unwrap_or(Ok(()))?)

@@ -1,17 +1,22 @@
 //! The processes that outlast a command's first one, and the socket file that they leave.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpgid};
 use rustix::process::{WaitOptions, wait};
 
+use super::pipes::Pipes;
 use super::signals::{is_caught, is_ignored};
 use super::wrapper::{self, children_of, is_wrapper};
+
+/// How long a process may take to finish by itself after the last writer of its input has exited.
+const READER_GRACE: Duration = Duration::from_secs(2);
 
 /// The command's descendants. This process adopts them, so even a daemon stays below it.
 pub(super) struct Processes {
@@ -21,21 +26,61 @@ pub(super) struct Processes {
     signalled: BTreeSet<Pid>,
     /// The command's own children of this process when the stop began.
     spared: Vec<Pid>,
+    /// Those that read another's output, and until when they get no signal.
+    readers: BTreeMap<Pid, Instant>,
+    reader_grace: Duration,
+    /// The signals that are held back from readers.
+    deferred: BTreeMap<Pid, Signal>,
 }
 
 impl Processes {
     /// Call it before the command first starts.
-    pub(super) fn new() -> Self {
+    pub(super) fn new(stop_timeout: Duration) -> Self {
         Self {
             helpers: children_of(Pid::this()),
             signalled: BTreeSet::new(),
             spared: Vec::new(),
+            readers: BTreeMap::new(),
+            reader_grace: READER_GRACE.min(stop_timeout / 2),
+            deferred: BTreeMap::new(),
         }
     }
 
     /// Begins a stop. Until the first process has exited, the daemons that it has started are its own.
-    pub(super) fn begin_stop(&mut self) {
+    pub(super) fn begin_stop(&mut self, has_first_exited: bool) {
         self.spared = self.roots();
+        // The last words of a crashed program may still be in a pipe.
+        self.update_readers(has_first_exited);
+    }
+
+    /// Extends the grace of each reader that still has a writer, or of all.
+    fn update_readers(&mut self, includes_all: bool) {
+        let (pipes, now) = (Pipes::scan(), Instant::now());
+        self.readers.retain(|_, until| *until > now);
+        for pid in pipes.readers() {
+            if includes_all || !pipes.sources(pid).is_empty() {
+                self.readers.insert(pid, now + self.reader_grace);
+            }
+        }
+    }
+
+    /// Sends SIGINT to a process group that contains a pipeline, to its readers last. Returns
+    /// `false` if there is no pipeline, and nothing was sent.
+    pub(super) fn interrupt_pipeline(&mut self, group: Pid) -> bool {
+        let (first, readers) = Pipes::scan().split(&self.interrupted(group));
+        if readers.is_empty() {
+            return false;
+        }
+        self.defer(readers, Signal::SIGINT);
+        for pid in first {
+            ask_to_stop(pid, Signal::SIGINT);
+        }
+        true
+    }
+
+    fn defer(&mut self, readers: Vec<Pid>, signal: Signal) {
+        self.signalled.extend(&readers);
+        self.deferred.extend(readers.iter().map(|it| (*it, signal)));
     }
 
     /// Sends the stop signal to a process, or to the programs behind it if it is a wrapper script.
@@ -57,7 +102,9 @@ impl Processes {
             // This keeps the script from its next step. Its programs are then stopped as orphans.
             ask_to_stop(pid, Signal::SIGTERM);
         }
-        for other in reached {
+        let (first, readers) = Pipes::scan().split(&reached);
+        self.defer(readers, signal);
+        for other in first {
             if self.signalled.insert(other) || other == pid {
                 ask_to_stop(other, signal);
             }
@@ -74,7 +121,8 @@ impl Processes {
     }
 
     /// Signals each process that has lost its parent, once. A process that has a parent is left to
-    /// that, as the workers of gunicorn must be. Returns whether any remain.
+    /// that, as the workers of gunicorn must be. A reader outlives its writers. Returns whether any
+    /// process remains.
     pub(super) fn stop_orphans(&mut self, stop_signal: Signal, has_first_exited: bool) -> bool {
         // Before that, this would take the exit status of the first process.
         if has_first_exited {
@@ -84,8 +132,17 @@ impl Processes {
             }
         }
         let roots = self.roots();
+        self.update_readers(false);
+        for (pid, signal) in std::mem::take(&mut self.deferred) {
+            if self.readers.contains_key(&pid) {
+                self.deferred.insert(pid, signal);
+            } else if self.all().contains(&pid) {
+                ask_to_stop(pid, signal);
+            }
+        }
         for &pid in &roots {
-            if self.spared.contains(&pid) || !self.signalled.insert(pid) {
+            let must_wait = self.spared.contains(&pid) || self.readers.contains_key(&pid);
+            if must_wait || !self.signalled.insert(pid) {
                 continue;
             }
             if is_caught(pid, stop_signal) || is_wrapper(pid, stop_signal) {
@@ -97,6 +154,8 @@ impl Processes {
         }
         if roots.is_empty() {
             self.signalled.clear();
+            self.readers.clear();
+            self.deferred.clear();
         }
         !roots.is_empty()
     }
@@ -115,12 +174,7 @@ impl Processes {
 
     /// Parents come first, so that a script does not go on to its next step.
     fn all(&self) -> Vec<Pid> {
-        let (mut all, mut unvisited) = (Vec::new(), self.roots());
-        while let Some(pid) = unvisited.pop() {
-            unvisited.extend(children_of(pid));
-            all.push(pid);
-        }
-        all
+        self.roots().into_iter().flat_map(wrapper::tree).collect()
     }
 }
 

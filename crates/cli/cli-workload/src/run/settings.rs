@@ -4,6 +4,8 @@ pub(crate) mod directory;
 pub(super) mod variables;
 
 use std::cell::RefCell;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -69,6 +71,8 @@ pub(crate) struct Follower {
     /// The command's working directory.
     pub(super) release: Option<String>,
     reported: SettingsState,
+    /// The last reload signal that was sent to this start of the command.
+    signalled: Option<Signal>,
 }
 
 impl Follower {
@@ -103,6 +107,7 @@ impl Follower {
             machine,
             release: None,
             reported: SettingsState::default(),
+            signalled: None,
         }
     }
 
@@ -128,6 +133,7 @@ impl Follower {
                 None => return false,
                 Some(Action::Restart) => return true,
                 Some(Action::Reload(signal)) => {
+                    self.signalled = signal.or(self.signalled);
                     if let Err(reason) = self.reload(command, signal) {
                         self.machine = before;
                         self.machine.refuse(reason, now);
@@ -153,6 +159,20 @@ impl Follower {
         }
     }
 
+    /// Describes an exit, with the remedy if the reload signal has caused it.
+    pub(super) fn describe_exit(&self, status: ExitStatus) -> String {
+        // A script exits with 128 plus the signal that has killed its program.
+        let fatal = status.signal().or(status.code().map(|it| it - 128));
+        let remedy = self.signalled.filter(|it| fatal == Some(*it as i32));
+        let remedy = remedy.map(|signal| {
+            format!(
+                " because of the reload signal {signal}; start the program that handles it \
+                 directly, not through a launcher such as npm, or set `on_change: restart`"
+            )
+        });
+        format!("the command ended ({status}){}", remedy.unwrap_or_default())
+    }
+
     /// The command has ended unasked, or did not start. Returns whether to restart it.
     pub(crate) fn exited(&mut self, is_success: bool, reason: String) -> bool {
         !self.target.is_one_off && self.machine.exited(is_success, reason, Instant::now())
@@ -160,6 +180,7 @@ impl Follower {
 
     /// Writes the files for a command that has stopped for a restart.
     pub(crate) fn prepare_start(&mut self) -> Result<Release, String> {
+        self.signalled = None;
         let release = self.machine.start(Instant::now());
         self.target
             .prepare(&self.machine.loaded().files)

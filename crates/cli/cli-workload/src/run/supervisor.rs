@@ -89,7 +89,7 @@ impl<'a> Supervisor<'a> {
         launcher.directory = releases.running();
         settings.release = releases.describe();
         let mut supervisor = Self {
-            processes: Processes::new(),
+            processes: Processes::new(run.stop_timeout),
             child: Child::spawn(&launcher, &run.command, run.is_instance())?,
             run,
             progress,
@@ -133,7 +133,7 @@ impl<'a> Supervisor<'a> {
                     self.stop_command().await?;
                 }
                 Wake::Exited(status) if !self.was_asked_to_exit(status) => {
-                    let reason = format!("the command ended ({status})");
+                    let reason = self.settings.describe_exit(status);
                     if self.settings.exited(status.success(), reason.clone()) {
                         self.progress.note(reason);
                         self.restart().await?;
@@ -302,10 +302,14 @@ impl<'a> Supervisor<'a> {
     async fn stop_command(&mut self) -> io::Result<()> {
         self.probe = Box::pin(std::future::pending());
         (self.check, self.is_clearing) = (None, true);
-        self.processes.begin_stop();
+        self.processes.begin_stop(self.status.is_some());
         match self.stop.map(|it| it.received) {
             _ if self.status.is_some() => {}
-            Some(received) if received.signal == Signal::SIGINT => self.forward(received),
+            Some(received) if received.signal == Signal::SIGINT => {
+                if !self.processes.interrupt_pipeline(self.child.pid) {
+                    self.forward(received);
+                }
+            }
             _ => self.processes.stop(self.child.pid, self.run.stop_signal),
         }
         let has_stopped = timeout(self.run.stop_timeout, self.await_end()).await;

@@ -25,6 +25,11 @@ pub(super) fn chain(pid: Pid, signal: Signal) -> Vec<Pid> {
     descend(pid, |it| is_wrapper(it, signal))
 }
 
+/// `pid` and all its descendants. Parents come first.
+pub(super) fn tree(pid: Pid) -> Vec<Pid> {
+    descend(pid, |_| true)
+}
+
 fn descend(pid: Pid, is_passed: impl Fn(Pid) -> bool) -> Vec<Pid> {
     let (mut chain, mut unvisited) = (Vec::new(), vec![pid]);
     while let Some(pid) = unvisited.pop() {

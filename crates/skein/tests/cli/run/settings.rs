@@ -239,6 +239,39 @@ fn a_reload_signal_goes_to_the_program_behind_scripts_unless_one_traps_it() {
 }
 
 #[test]
+fn a_launcher_that_dies_of_the_reload_signal_is_reported_with_a_remedy() {
+    let node = FakeNode::new();
+    let with = |file| Settings {
+        on_change: OnChange::Signal("USR1".into()),
+        ..settings("a", file)
+    };
+    for (script, has_remedy) in [
+        ("perl -le '$| = 1; print 1; <STDIN>'; exit $?", true),
+        ("exec perl -le '$| = 1; print 1; <STDIN>'", true),
+        ("trap 'exit 1' USR1; echo 1; read line", false),
+    ] {
+        let mut run = node.spawn(&["--port=1"], &["sh", "-c", script], Stdio::piped());
+        let mut session = node.accept_with(with("1"));
+        assert_eq!(
+            (run.line().unwrap(), session.outcome()),
+            ("1".into(), Current)
+        );
+        session.send(&NodeMessage::InstanceHealth { is_healthy: true });
+        session.send(&NodeMessage::Settings(Settings {
+            min_healthy_time: Duration::from_secs(3600),
+            ..with("2")
+        }));
+        let reason = loop {
+            if let Failed { reason } = session.outcome() {
+                break reason;
+            }
+        };
+        let names_remedy = reason.contains("SIGUSR1") && reason.contains("on_change: restart");
+        assert_eq!(names_remedy, has_remedy, "{reason}");
+    }
+}
+
+#[test]
 fn a_one_off_command_is_neither_signalled_nor_restarted() {
     let node = FakeNode::new();
     let script = r#"

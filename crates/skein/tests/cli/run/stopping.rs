@@ -78,6 +78,65 @@ fn sigint_does_not_reach_the_workers_behind_a_script() {
     assert_eq!((run.line().unwrap(), run.line()), ("worker 0".into(), None));
 }
 
+/// Like [`SERVER`], but it also handles SIGINT, and does not read its standard input.
+fn piped_server(node: &FakeNode) -> String {
+    let server = r#"$| = 1; $SIG{$_} = sub { print "stopping\n" } for qw(TERM INT);
+        print "started\n"; open my $input, "<&=3"; <$input>; print "saved\n""#;
+    script_file(node, "server", server).replacen("sh", "perl", 1)
+}
+
+fn assert_saves(mut run: Run, case: &str) {
+    assert_eq!(run.line().as_deref(), Some("stopping"), "{case}");
+    writeln!(run.process.stdin.as_ref().unwrap()).unwrap();
+    let rest = Vec::from_iter(std::iter::from_fn(|| run.line()));
+    assert_eq!(rest, ["saved"], "{case}");
+    run.wait();
+}
+
+#[test]
+fn a_reader_of_the_output_outlives_the_server() {
+    let node = FakeNode::new();
+    let server = piped_server(&node);
+    for line in [
+        "SERVER | tee /dev/null",
+        "(SERVER; true) 2>&1 | cat | while read line; do echo $line; done",
+        "exec > >(tee /dev/null); SERVER; true",
+        "exec > >(tee /dev/null); exec SERVER",
+    ] {
+        let text = format!("exec 3<&0; {}", line.replace("SERVER", &server));
+        let script = format!("exec ba{}", script_file(&node, "wrapper", &text));
+        let (run, _session) = drained(&node, &["--stop-timeout=1h"], &script);
+        assert_saves(run, line);
+    }
+    let script = format!("exec 3<&0; {server} | tee /dev/null");
+    let (run, _session) = drained(&node, &["--stop-signal=INT"], &script);
+    assert_saves(run, "the stop signal is INT");
+
+    // Tests that run in the background of a script inherit an ignored SIGINT.
+    let wrapper = script_file(&node, "wrapper", &script);
+    let script = format!("exec perl -e '$SIG{{INT}} = q(DEFAULT); exec @ARGV' {wrapper}");
+    let (run, mut session) = node.start(&["--port=1"], &script);
+    run.signal(Signal::INT);
+    assert_eq!(session.receive(), RunMessage::Drain);
+    session.send(&NodeMessage::Drained);
+    assert_saves(run, "interrupted");
+}
+
+#[test]
+fn a_server_that_reads_a_pipe_is_still_signalled() {
+    let node = FakeNode::new();
+    let server = piped_server(&node);
+    for (line, flag) in [
+        ("echo | SERVER", "--stop-signal=TERM"),
+        ("sleep 60 | SERVER", "--stop-signal=TERM"),
+        ("sleep 60 | SERVER", "--stop-signal=INT"),
+    ] {
+        let script = format!("exec 3<&0; {}", line.replace("SERVER", &server));
+        let (run, _session) = drained(&node, &[flag, "--stop-timeout=1h"], &script);
+        assert_saves(run, line);
+    }
+}
+
 #[test]
 fn a_parent_stops_its_own_children() {
     let node = FakeNode::new();
