@@ -100,6 +100,24 @@ fn following_a_services_keys_takes_few_lines() {
     }
 }
 
+/// Applying Defaults replaces all of the stored ones.
+#[test]
+fn every_example_of_defaults_says_how_to_merge_it() {
+    let (mut checked, mut violations) = (0, Vec::new());
+    for page in files_below(&root().join("docs"), "md") {
+        let text = read_to_string(&page).unwrap();
+        let code = text.split("```").skip(1).step_by(2).flat_map(str::lines);
+        for line in code.filter(|it| it.contains("kind: Defaults")) {
+            checked += 1;
+            if !line.ends_with("merge: skein config edit defaults") {
+                violations.push(format!("{}: no note on merging: {line}", page.display()));
+            }
+        }
+    }
+    assert!(checked > 10, "found only {checked} examples");
+    assert_none(&violations);
+}
+
 /// Counts words as `wc -w` does, including code and tables.
 fn word_count(page: &Path) -> usize {
     read_to_string(page).unwrap().split_whitespace().count()

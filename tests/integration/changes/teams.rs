@@ -1,5 +1,7 @@
 //! Teams that may write one namespace each: their history, rollbacks and roll-outs.
 
+mod withdrawal;
+
 use std::net::{Ipv4Addr, TcpListener};
 
 use serde_json::Value;
@@ -346,11 +348,8 @@ fn an_owner_withdraws_a_cluster_that_another_team_uses() {
     assert!(report.contains("withdrawn from `blog`"), "{report}");
     assert_eq!(statuses(), [503, 200]);
     assert!(share("").stdout.contains("unchanged"));
-    assert!(
-        mesh.skein(&["doctor"])
-            .stdout
-            .contains("pay/psp is not shared")
-    );
+    let doctor = mesh.skein(&["doctor"]).stdout;
+    assert!(doctor.contains("pay/psp is not shared"), "{doctor}");
     share("blog");
     assert_eq!(statuses(), [200, 200]);
     pay.run("config rollback 2 --wait").ok();

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use model::ConfigRevision;
+use model::{CONFIG_PREFIX, ConfigRevision};
 use proxy_config::compiled::Edition;
 use proxy_config::resource::Spec;
 use proxy_config::{Kind, Resource, ResourceId, parse_value};
-use store_mvcc::Image;
+use store_mvcc::{Image, KeyRange};
 
 use crate::{edition, history};
 
@@ -61,6 +61,30 @@ impl<'a> Kept<'a> {
             merged if merged == parsed => written,
             merged => merged.map(|it| it.canonical_json().into()),
         }
+    }
+
+    /// What replaces the delete of a Cluster to which only withdrawn namespaces still refer. Their
+    /// routes must link, and must not reach a new Cluster of this name. `requested` is the state
+    /// of each key in the same change.
+    pub fn placeholder(
+        &self,
+        id: &ResourceId,
+        requested: &BTreeMap<String, (ResourceId, Option<Resource>)>,
+    ) -> Option<Resource> {
+        let placeholder = self.stored(id)?.placeholder()?;
+        let config = KeyRange::prefix(CONFIG_PREFIX);
+        let unchanged = self.image.live(&config).filter_map(|kv| {
+            let (key, json) = (str::from_utf8(kv.key()), str::from_utf8(kv.value()));
+            let (key, json) = (key.ok()?, json.ok()?);
+            let may_refer = json.contains(&*id.name.name) || json.contains("\\u");
+            (may_refer && !requested.contains_key(key))
+                .then(|| parse_value(key, kv.value()).ok())?
+        });
+        let written = requested.values().filter_map(|it| it.1.as_ref());
+        let users = (unchanged.filter_map(|it| it.is_cut_off_from(&placeholder)))
+            .chain(written.filter_map(|it| it.is_cut_off_from(&placeholder)));
+        let is_needed = users.reduce(|all, is_cut_off| all && is_cut_off)?;
+        is_needed.then_some(placeholder)
     }
 
     /// Whether a config without Defaults would have a lower edition, or lift a restriction.

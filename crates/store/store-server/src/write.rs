@@ -132,6 +132,15 @@ impl Writer {
         &self.inner.quota
     }
 
+    pub(crate) async fn check_admission(
+        &self,
+        image: Image,
+        command: &Command,
+    ) -> Result<(), Status> {
+        let queue = &self.inner.admission_queue;
+        queue.dry_run(image, self.quota(), command).await
+    }
+
     pub(crate) fn policies(&self) -> Arc<KeyPolicies> {
         self.inner.policies.clone()
     }

@@ -2,14 +2,15 @@
 
 use super::check::{self, Check};
 use super::facts::Facts;
-use super::{certificates, config, instances, settings, traffic};
+use super::{certificates, config, instances, namespaces, settings, traffic};
 use crate::problem::Problem;
 use crate::scope::Scope;
 use crate::view::{Finding, Outcome};
 
 /// The checks that judge resources. The others judge the nodes and the store.
-const CHECKS: [fn(&Facts) -> Check; 6] = [
+const CHECKS: [fn(&Facts) -> Check; 7] = [
     config::check,
+    namespaces::check,
     config::rollouts,
     traffic::check,
     certificates::check,

@@ -29,6 +29,35 @@ struct Seen {
     related: Vec<String>,
 }
 
+/// A Cluster or Service that its owner has withdrawn from a namespace.
+struct Withdrawal<'a> {
+    kind: &'a str,
+    owner: &'a str,
+    name: &'a str,
+}
+
+impl<'a> Withdrawal<'a> {
+    /// The cluster that replaces it is named `namespace/withdrawn:Kind:owner:name`.
+    fn of(cluster: &'a str) -> Option<Self> {
+        let target = cluster.split_once('/')?.1.strip_prefix("withdrawn:")?;
+        let (kind, rest) = target.split_once(':')?;
+        let (owner, name) = rest.split_once(':')?;
+        Some(Self { kind, owner, name })
+    }
+
+    /// The node drops that cluster once the resource is shared again, or no longer used.
+    fn judge(&self, cluster: &str, flows: &[&FlowErrors], symptoms: &Symptoms) -> Option<Seen> {
+        let Self { kind, owner, name } = self;
+        (symptoms.clusters.contains_key(cluster) && latest(flows).is_some()).then(|| Seen {
+            code: Code::NoHealthyEndpoint,
+            resource: format!("Cluster/{cluster}"),
+            cause: format!("`{owner}` no longer shares the {kind} `{name}` with this namespace"),
+            remedy: "ask its owner to add this namespace to `edge_namespaces`, or remove the routes to it",
+            related: vec![format!("{kind}/{owner}/{name}")],
+        })
+    }
+}
+
 pub(super) fn check(facts: &Facts) -> Check {
     let mut check = Check::new("traffic");
     let mut all: BTreeMap<(Code, String), (Seen, Vec<String>)> = BTreeMap::new();
@@ -93,7 +122,10 @@ fn judge(symptoms: &Symptoms, facts: &Facts) -> Vec<Seen> {
     }
     let mut all = Vec::new();
     for (cluster, flows) in by_cluster {
-        let seen = judge_cluster(cluster, &flows, symptoms, facts);
+        let seen = match Withdrawal::of(cluster) {
+            Some(withdrawal) => withdrawal.judge(cluster, &flows, symptoms),
+            None => judge_cluster(cluster, &flows, symptoms, facts),
+        };
         if seen
             .as_ref()
             .is_none_or(|it| it.code == Code::EndpointsDown)

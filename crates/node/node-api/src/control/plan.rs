@@ -138,6 +138,7 @@ impl DesiredState {
             let before = kv.map(|kv| kv.shared_value());
             let after = kept
                 .resource(id, after.clone())
+                .or_else(|| kept.placeholder(id, &self.0))
                 .map(|after| after.with_fault_starts_of(before.as_deref()))
                 .map(|after| prepare_secret(keys, after, before.as_deref()));
             let after = after.transpose();

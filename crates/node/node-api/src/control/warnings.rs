@@ -45,6 +45,7 @@ impl Review<'_> {
             .after
             .warnings_since(self.before, &touched, environment);
         all.extend(self.after.rotation_warnings_since(self.before));
+        all.extend(self.after.revocation_warnings_since(self.before));
         all.extend(self.after.detachment_warnings_since(self.before));
         all.extend(self.after.withdrawal_warnings_since(self.before));
         all.extend(self.plain_text_warnings());

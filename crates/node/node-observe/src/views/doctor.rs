@@ -10,6 +10,7 @@ use mesh_report::view::{Doctor, Origin, Outcome, ViewError, Xds};
 use node_config::boundary;
 use node_mesh::reports::Fetched;
 use proxy_config::compiled::Edition;
+use proxy_syntax::Diagnostic;
 
 use crate::views::cache::Cached;
 use crate::views::context::{Context, ViewSources};
@@ -101,7 +102,7 @@ pub(super) fn build(
     let facts = Facts {
         outdated_defaults: outdated_edition(&context).map(advice),
         uncovered_domains: survey::uncovered_domains(&context),
-        boundary_errors: boundary_errors(&context),
+        boundary_errors: Vec::from_iter(boundary_errors(&context).iter().map(ToString::to_string)),
         ..survey::facts(sources, &context, measured, xds)
     };
     let stopping = parameters.text("can_stop");
@@ -135,7 +136,7 @@ fn outdated_edition(context: &Context) -> Option<Edition> {
     Some(config.edition()).filter(|it| context.active.has_config() && *it < Edition::LATEST)
 }
 
-fn boundary_errors(context: &Context) -> Vec<String> {
+pub(super) fn boundary_errors(context: &Context) -> Vec<Diagnostic> {
     let Some(image) = &context.image else {
         return Vec::new();
     };
@@ -143,6 +144,5 @@ fn boundary_errors(context: &Context) -> Vec<String> {
     let addresses = context.status.nodes.iter().flat_map(|it| &it.addresses);
     let addresses = addresses.map(|it| it.gossip.parse());
     let ips = addresses.flatten().map(|it: SocketAddr| it.ip());
-    let errors = boundary::survey(image, &config, ips.collect());
-    errors.iter().map(ToString::to_string).collect()
+    boundary::survey(image, &config, ips.collect())
 }

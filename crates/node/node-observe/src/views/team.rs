@@ -21,7 +21,7 @@ use store_mvcc::Caller;
 use crate::views::context::{Context, ViewSources};
 use crate::views::explain::{self, Explainer};
 use crate::views::parameters::{Parameters, ROWS_MAX};
-use crate::views::{certificates, errors, events, history, rollouts, settings, survey};
+use crate::views::{certificates, doctor, errors, events, history, rollouts, settings, survey};
 
 /// The views that a team may query.
 pub(super) const VIEWS: [ViewName; 8] = [
@@ -156,6 +156,7 @@ impl<'a> Team<'a> {
             nodes: self.nodes(sources, &reports),
             certificates: certificates::rows(context, &reports, Some(scope)),
             uncovered_domains: self.uncovered_domains(),
+            boundary_errors: self.boundary_errors(),
             services,
             settings,
             ..Facts::default()
@@ -216,6 +217,21 @@ impl<'a> Team<'a> {
         };
         let nodes = survey::known_nodes(self.context, &sources.services);
         nodes.into_iter().map(visible).collect()
+    }
+
+    /// The errors' own messages may name the hosts and Listeners of other namespaces.
+    fn boundary_errors(&self) -> Vec<String> {
+        let all = doctor::boundary_errors(self.context).into_iter();
+        let own = all.filter(|it| self.scope.owns_resource(&it.resource));
+        let mut texts = Vec::from_iter(own.map(|it| {
+            format!(
+                "{}: {}: it uses something outside its namespace without consent; ask the owner \
+                 to share it, or an administrator for a grant",
+                it.resource, it.path
+            )
+        }));
+        texts.dedup();
+        texts
     }
 
     /// The warnings' own messages name the listener and its certificates.

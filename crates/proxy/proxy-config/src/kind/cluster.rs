@@ -230,8 +230,11 @@ impl ResourceKind for ClusterSpec {
     type Compiled = Cluster;
 
     fn validate(&self, _: &Metadata, at: Validator<'_>) {
+        // The placeholder of a deleted Cluster has only its withdrawals.
         at.field("endpoints").reject_if(
-            self.endpoints.is_empty() && self.service.is_none(),
+            self.endpoints.is_empty()
+                && self.service.is_none()
+                && self.withdrawn_namespaces.is_empty(),
             "the cluster has no endpoints; add an ip:port or host:port, or set `service`",
         );
         self.validate_settings(at);

@@ -4,7 +4,7 @@
 //! in `edge_namespaces` stops nothing that runs, and a withdrawal is stored in a field of its own.
 
 use super::Spec;
-use crate::kind::resource::Resource;
+use crate::kind::resource::{Metadata, Resource};
 use crate::value::name::{DEFAULT_NAMESPACE, Name};
 
 impl Resource {
@@ -24,6 +24,32 @@ impl Resource {
         expected == *self
             && self.withdrawn_from() != old.withdrawn_from()
             && (self.shared_with().iter()).all(|it| old.shared_with().contains(it))
+    }
+
+    /// An empty Cluster that holds only this one's withdrawals; `None` if it has none. An empty
+    /// Service would still take calls, so a Service has no placeholder.
+    pub fn placeholder(&self) -> Option<Self> {
+        if !matches!(self.spec, Spec::Cluster(_)) || self.withdrawn_from().is_empty() {
+            return None;
+        }
+        let mut empty = Self {
+            metadata: Metadata {
+                namespace: self.metadata.namespace.clone(),
+                name: self.metadata.name.clone(),
+                ..Metadata::default()
+            },
+            spec: Spec::Cluster(Box::default()),
+            location: None,
+        };
+        empty.withdraw(self.withdrawn_from());
+        Some(empty)
+    }
+
+    /// Whether this refers to `target`, and if so, whether that is withdrawn from its namespace.
+    pub fn is_cut_off_from(&self, target: &Self) -> Option<bool> {
+        let (id, namespace) = (target.id(), self.namespace());
+        let references = self.spec.references(namespace);
+        (references.iter().any(|it| it.target == id)).then(|| target.is_withdrawn_from(namespace))
     }
 
     pub(crate) fn shared_with(&self) -> &[Name] {

@@ -96,6 +96,22 @@ impl GrantSpec {
         (self.node_upstreams.iter()).any(|it| it == address || is_same(it))
     }
 
+    /// The fields in which `old` granted something that this does not.
+    pub(crate) fn lost_since(&self, old: &Self) -> Vec<&'static str> {
+        let ports = old.ports.iter().all(|it| self.ports.contains(it));
+        let upstreams = old.node_upstreams.iter().all(|it| self.allows_upstream(it));
+        let hosts = old.hosts.iter().all(|it| self.allows_host(it));
+        let filters = (old.skip_filters.iter()).all(|it| self.skip_filters.contains(it));
+        let fields = [
+            ("`ports`", ports),
+            ("`node_upstreams`", upstreams),
+            ("`hosts`", hosts),
+            ("`skip_filters`", filters),
+        ];
+        let lost = fields.into_iter().filter(|(_, is_kept)| !is_kept);
+        lost.map(|(field, _)| field).collect()
+    }
+
     pub(crate) fn allows_host(&self, domain: &Authority) -> bool {
         self.hosts.iter().any(|it| it.covers(domain))
     }

@@ -10,11 +10,8 @@ use store_api::{errors, etcdserverpb as pb};
 use store_mvcc::{Command, Image, ImageMeta, SetVersionOp};
 use tonic::Status;
 
-/// Validates the request and returns the command for it; `None` for a request that only validates.
-pub(crate) fn plan(
-    image: &Image,
-    request: &pb::DowngradeRequest,
-) -> Result<Option<Command>, Status> {
+/// Validates the request and returns its command, which `validate` must not propose.
+pub(crate) fn plan(image: &Image, request: &pb::DowngradeRequest) -> Result<Command, Status> {
     let agreed = image
         .meta()
         .version
@@ -53,7 +50,7 @@ pub(crate) fn plan(
             downgrade: false,
         },
     };
-    Ok((action != DowngradeAction::Validate).then_some(Command::SetClusterVersion(op)))
+    Ok(Command::SetClusterVersion(op))
 }
 
 /// The downgrade state for `Status`.

@@ -319,12 +319,15 @@ impl Maintenance for MaintenanceService {
         let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
         let caller = caller_of(&request);
         let image = self.reader.linearizable(leader_deadline).await?;
-        let planned = downgrade::plan(&image, request.get_ref())?;
+        let command = downgrade::plan(&image, request.get_ref())?;
         lockout::check_downgrade(image.auth(), request.get_ref())?;
-        if let Some(command) = planned {
+        if request.get_ref().action() != pb::downgrade_request::DowngradeAction::Validate {
             self.writer
                 .submit(&caller, command, leader_deadline)
                 .await?;
+        } else if image.auth().check_root(&caller).is_ok() {
+            // The refusal names resources of any namespace.
+            self.writer.check_admission(image.clone(), &command).await?;
         }
         let header = Some(self.headers.at(image.revision()));
         let version = image.cluster_version().to_string();

@@ -75,6 +75,18 @@ impl AdmissionQueue {
         })
     }
 
+    /// Returns the refusal that the command would get, and proposes nothing.
+    pub(crate) async fn dry_run(
+        &self,
+        image: Image,
+        quota: &Quota,
+        command: &Command,
+    ) -> Result<(), Status> {
+        let result = spawn_blocking(self.check(image, quota, command, None)).await;
+        let result = result.map_err(|error| Status::internal(error.to_string()))?;
+        result.map(drop).map_err(|error| error.to_status())
+    }
+
     /// Waits in the queue, then admits and proposes the command. If the future is dropped, the next
     /// command starts once a running validation has finished. A proposal that was already made
     /// stands, and the next command's config guard detects it.

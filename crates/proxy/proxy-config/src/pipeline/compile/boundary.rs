@@ -15,7 +15,7 @@ use super::Validated;
 use crate::kind::cluster::ClusterSpec;
 use crate::kind::filter::FilterSpec;
 use crate::kind::listener::ListenerSpec;
-use crate::kind::resource::Resource;
+use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::service::ServiceSpec;
 use crate::kind::virtual_host::VirtualHostSpec;
 use crate::kind::virtual_host::service_hosts::{domains, is_service_host};
@@ -299,6 +299,24 @@ impl Verdict<'_> {
 }
 
 impl Validated {
+    /// A warning for each namespace that loses a grant, as all do when a write omits `namespaces`.
+    pub fn revocation_warnings_since(&self, older: &Self) -> Vec<Diagnostic> {
+        let warning = |namespace: &str| {
+            let [old, new] = [older, self].map(|it| it.linked.defaults.grant(namespace));
+            let lost = new?.lost_since(old?);
+            let text = format!(
+                "the namespace `{namespace}` loses its grants of {}; to keep them, merge your \
+                 change into the stored Defaults with `skein config edit defaults`, after \
+                 `skein config rollback` if it is already applied",
+                lost.join(", ")
+            );
+            let id = ResourceId::defaults().to_string();
+            (!lost.is_empty()).then(|| Diagnostic::new(id, "namespaces", &text))
+        };
+        let namespaces = older.resources().restricted_namespaces();
+        namespaces.filter_map(warning).collect()
+    }
+
     /// A warning for each Listener that stops serving other namespaces, because its own is now listed.
     pub fn detachment_warnings_since(&self, older: &Self) -> Vec<Diagnostic> {
         let is_listed =

@@ -36,6 +36,11 @@ impl Validated {
         for user in ids.iter().filter_map(|it| self.resources().resource(it)) {
             let (id, namespace) = (user.id(), user.namespace());
             let is_changed = older.resources().resource(&id) != Some(user);
+            if is_changed && user.placeholder().as_ref() == Some(&**user) {
+                let text = "it stays as an empty Cluster, so that the routes of the namespaces in \
+                            `withdrawn_namespaces` keep failing; delete it once those are removed";
+                warnings.push(Diagnostic::new(id.to_string(), "", text));
+            }
             let known = older.linked.withdrawn_targets(user);
             for target in self.linked.withdrawn_targets(user) {
                 let text = format!(

@@ -52,6 +52,10 @@ pub(super) fn validate_links(
             );
             continue;
         };
+        // A namespace that no longer reaches the target must not keep its owner from changing it.
+        if target.is_withdrawn_from(resource.namespace()) {
+            continue;
+        }
         for Rule { path, check } in &dependency.rules {
             if let Some(text) = check(resource, &target) {
                 reject(culprit, path.as_ref().unwrap_or(&dependency.path), &text);
