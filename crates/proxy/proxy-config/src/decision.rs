@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use crate::kind::filter::{FilterConfig, FilterKind};
 use crate::kind::listener::clients::ClientSettings;
-use crate::kind::virtual_host::decision::decide_in;
 pub use crate::kind::virtual_host::decision::{Decision, Facts, Handler, Rejection, Upgrade};
+use crate::kind::virtual_host::decision::{decide_in, find_route};
 use crate::kind::virtual_host::route::Route;
 use crate::kind::virtual_host::router::{Router, VirtualHost};
 use crate::matching::RequestView;
@@ -57,7 +57,7 @@ pub enum Downstream<'a> {
 pub fn decide<'c: 'r, 'r>(
     ingress: Ingress<'c, '_>,
     request: &RequestView<'_>,
-    facts: impl Facts<'r>,
+    mut facts: impl Facts<'r>,
 ) -> Result<Decision<'c, 'r>, Rejection> {
     let Ingress {
         config,
@@ -72,12 +72,14 @@ pub fn decide<'c: 'r, 'r>(
     };
     if let Some(host) = host.filter(|_| facts.may_have_escaped_slash()) {
         let setting = clients.escaped_slashes_of(host, &config.defaults);
-        host.check_escaped_slashes(setting, filters, request)
-            .map_err(Rejection::InvalidPath)?;
+        VirtualHost::check_escaped_slashes(setting, filters, request, |reading| {
+            facts.match_route(host, filters, reading)
+        })
+        .map_err(Rejection::InvalidPath)?;
     }
     if clients.is_transparent()
         && request.path.contains('%')
-        && is_ambiguous_call(ingress, host, request)
+        && is_ambiguous_call(ingress, host, request, &mut facts)
     {
         return Err(Rejection::AmbiguousCall);
     }
@@ -98,10 +100,12 @@ pub fn decide<'c: 'r, 'r>(
 
 /// An Authorization judges both meanings of a service call's path. Routes and filters see only the
 /// escaped one, although the instance may decode it.
-fn is_ambiguous_call(
+#[inline(never)]
+fn is_ambiguous_call<'r>(
     ingress: Ingress<'_, '_>,
     host: Option<&Arc<VirtualHost>>,
     request: &RequestView<'_>,
+    facts: &mut impl Facts<'r>,
 ) -> bool {
     let rules = ingress.clients.url_rules(&ingress.config.defaults);
     let rules = rules.with_escaped_slashes(Some(EscapedSlashes::Decode));
@@ -114,8 +118,8 @@ fn is_ambiguous_call(
         return false;
     }
     let [taken, meant] = [request.path, &*decoded.normalized].map(|path| {
-        let found = host?.find(ingress.filters, &RequestView { path, ..*request })?;
-        Some(found.route)
+        let reading = RequestView { path, ..*request };
+        Some(find_route(host?, ingress.filters, &reading, facts)?.route)
     });
     match (taken, meant) {
         (None, _) => false,

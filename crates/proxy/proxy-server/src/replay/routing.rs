@@ -9,7 +9,7 @@ use proxy_config::compiled::{
 };
 use proxy_config::decision::{Downstream, Facts, Handler, Ingress, Rejection, decide};
 use proxy_config::filter::FilterConfig;
-use proxy_config::{Domain, PathCondition, RequestView, RouteMatch, VirtualHost, split_host};
+use proxy_config::{Domain, PathCondition, RequestView, VirtualHost, split_host};
 use proxy_inspect::explain::ExplainRequest;
 
 use super::filters;
@@ -181,36 +181,37 @@ impl<'r> Facts<'r> for SampledFacts<'r, '_, '_> {
     }
 
     /// The router decides, unless a route reads something that the rebuilt head lacks.
-    fn find_route<'c>(
+    fn match_route<'c>(
         &mut self,
-        host: &'c Arc<VirtualHost>,
+        host: &'c VirtualHost,
         listener: &[Arc<FilterConfig>],
         view: &RequestView<'_>,
-    ) -> Option<RouteMatch<'c>> {
-        let found = host.find(listener, view);
-        if found.is_some_and(|found| found.is_filters_only) {
-            return found;
-        }
-        let found = found.map_or(usize::MAX, |found| found.route.index);
+    ) -> Option<&'c Arc<Route>> {
+        let request = ReplayedRequest {
+            view: *view,
+            ..*self.request
+        };
+        let found = host.route_with_filters(listener, view);
+        let found = found.map_or(usize::MAX, |route| route.index);
         for (index, (conditions, route)) in host.routes().enumerate() {
-            let result = match index <= found && self.request.is_complete_for(conditions) {
+            let result = match index <= found && request.is_complete_for(conditions) {
                 true => Ok(index == found),
-                false => self.request.matches(conditions),
+                false => request.matches(conditions),
             };
             match result {
                 Ok(true) => {
                     self.trace.names_path = names(&conditions.path, view.path);
-                    return Some(RouteMatch {
-                        route,
-                        virtual_host: host,
-                        is_filters_only: false,
-                    });
+                    return Some(route);
                 }
                 Ok(false) => {}
-                Err(input) => self.trace.undecided_routes.push(UndecidedRoute {
-                    input,
-                    identity: format!("{conditions:#} {}", route.action),
-                }),
+                Err(input) => {
+                    let identity = format!("{conditions:#} {}", route.action);
+                    let undecided = UndecidedRoute { input, identity };
+                    // A path with an escaped slash is matched in each of its readings.
+                    if !self.trace.undecided_routes.contains(&undecided) {
+                        self.trace.undecided_routes.push(undecided);
+                    }
+                }
             }
         }
         None

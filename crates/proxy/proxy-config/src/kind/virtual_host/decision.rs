@@ -44,15 +44,21 @@ pub trait Facts<'r> {
         true
     }
 
-    /// The request's route. A caller replaces this if it lacks something that routing reads.
+    /// Whether the listener's filters are known. If not, a CORS preflight takes the route that it
+    /// matches.
+    fn knows_listener(&self) -> bool {
+        true
+    }
+
+    /// The first route that matches. A caller replaces this if the view lacks what a route reads.
     #[inline(always)]
-    fn find_route<'c>(
+    fn match_route<'c>(
         &mut self,
-        host: &'c Arc<VirtualHost>,
+        host: &'c VirtualHost,
         listener: &[Arc<FilterConfig>],
         request: &RequestView<'_>,
-    ) -> Option<RouteMatch<'c>> {
-        host.find(listener, request)
+    ) -> Option<&'c Arc<Route>> {
+        host.route_with_filters(listener, request)
     }
 }
 
@@ -158,8 +164,7 @@ pub(crate) fn decide_in<'c: 'r, 'r>(
     request: &RequestView<'_>,
     mut facts: impl Facts<'r>,
 ) -> Result<Decision<'c, 'r>, Rejection> {
-    let matched = facts.find_route(host, listener, request);
-    let matched = matched.ok_or(Rejection::NoRoute)?;
+    let matched = find_route(host, listener, request, &mut facts).ok_or(Rejection::NoRoute)?;
     let route = matched.route;
     let admission = admit(route, request.method, &facts);
     let handler = match &route.action {
@@ -177,6 +182,23 @@ pub(crate) fn decide_in<'c: 'r, 'r>(
         maintenance: route.maintenance.as_deref(),
         admission,
         handler,
+    })
+}
+
+/// The route of a request. A CORS preflight may take that of the request that it announces.
+#[inline(always)]
+pub(crate) fn find_route<'c, 'r>(
+    host: &'c Arc<VirtualHost>,
+    listener: &[Arc<FilterConfig>],
+    request: &RequestView<'_>,
+    facts: &mut impl Facts<'r>,
+) -> Option<RouteMatch<'c>> {
+    let preflight = host.preflight_route(listener, request);
+    let preflight = preflight.filter(|_| facts.knows_listener());
+    Some(RouteMatch {
+        route: preflight.or_else(|| facts.match_route(host, listener, request))?,
+        virtual_host: host,
+        is_filters_only: preflight.is_some(),
     })
 }
 

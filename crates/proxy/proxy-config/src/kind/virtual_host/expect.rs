@@ -13,10 +13,9 @@ use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::kind::filter::FilterConfig;
 use crate::kind::split::Split;
 use crate::kind::virtual_host::decision::{Decision, Facts, Handler, decide_in};
-use crate::kind::virtual_host::router::{RouteMatch, VirtualHost};
+use crate::kind::virtual_host::router::VirtualHost;
 use crate::matching::RequestView;
 use crate::matching::headers::TextHeaders;
 use crate::policy::redirect::RequestUrl;
@@ -172,7 +171,8 @@ impl Expectation {
         };
         // Without a setting, every edition responds with 400 to a slash that could evade a rule.
         let default = (self.status == Some(INVALID_PATH)).then_some(EscapedSlashes::Keep);
-        host.check_escaped_slashes(host.escaped_slashes.or(default), &[], &request)?;
+        let setting = host.escaped_slashes.or(default);
+        VirtualHost::check_escaped_slashes(setting, &[], &request, |it| host.route(it))?;
         let from = self
             .client_ip
             .map(|it| format!(" from {it}"))
@@ -223,21 +223,12 @@ impl Expectation {
     }
 }
 
-/// The listener's filters are unknown, so a CORS preflight takes the route that it matches.
+/// An expectation knows nothing but its request's view.
 struct WithoutListener;
 
 impl Facts<'_> for WithoutListener {
-    fn find_route<'c>(
-        &mut self,
-        host: &'c Arc<VirtualHost>,
-        _: &[Arc<FilterConfig>],
-        request: &RequestView<'_>,
-    ) -> Option<RouteMatch<'c>> {
-        Some(RouteMatch {
-            route: host.route(request)?,
-            virtual_host: host,
-            is_filters_only: false,
-        })
+    fn knows_listener(&self) -> bool {
+        false
     }
 }
 

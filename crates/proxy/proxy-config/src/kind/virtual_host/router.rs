@@ -136,22 +136,6 @@ impl VirtualHost {
         self.own_filters().iter().chain(of_routes)
     }
 
-    /// The route of a request on a listener with these filters. A CORS preflight may take that of
-    /// the request that it announces.
-    #[inline]
-    pub fn find<'a>(
-        self: &'a Arc<Self>,
-        listener: &[Arc<FilterConfig>],
-        request: &RequestView<'_>,
-    ) -> Option<RouteMatch<'a>> {
-        let preflight = self.preflight_route(listener, request);
-        Some(RouteMatch {
-            route: preflight.or_else(|| self.route_with_filters(listener, request))?,
-            virtual_host: self,
-            is_filters_only: preflight.is_some(),
-        })
-    }
-
     /// The first route that matches.
     pub fn route(&self, request: &RequestView<'_>) -> Option<&Arc<Route>> {
         self.route_with_filters(&[], request)
@@ -321,7 +305,13 @@ impl Router {
         listener: &[Arc<FilterConfig>],
         request: &RequestView<'_>,
     ) -> Option<RouteMatch<'_>> {
-        self.virtual_host(request.host)?.find(listener, request)
+        let virtual_host = self.virtual_host(request.host)?;
+        let preflight = virtual_host.preflight_route(listener, request);
+        Some(RouteMatch {
+            route: preflight.or_else(|| virtual_host.route_with_filters(listener, request))?,
+            virtual_host,
+            is_filters_only: preflight.is_some(),
+        })
     }
 
     /// The virtual host for `host`, in Envoy's order: an exact domain, the longest `*.x`, the

@@ -9,19 +9,22 @@ use std::sync::Arc;
 use super::VirtualHost;
 use crate::kind::filter::authorize::Rule;
 use crate::kind::filter::{FilterConfig, FilterKind};
+use crate::kind::virtual_host::route::Route;
 use crate::matching::RequestView;
 use crate::value::path::{EscapedSlashes, PathError, RequestPath, normalize_path};
 
 impl VirtualHost {
-    /// Checks a request on a listener with these filters, where this host has `setting`.
+    /// Checks a request on a listener with these filters, where its host has `setting`. `route`
+    /// returns the first route that matches.
     ///
     /// # Errors
-    /// This virtual host keeps escaped slashes, and one in the path could evade a route or filter.
-    pub fn check_escaped_slashes(
-        &self,
+    /// The virtual host keeps escaped slashes, and one in the path could evade a route or filter.
+    #[inline(never)]
+    pub(crate) fn check_escaped_slashes<'c>(
         setting: Option<EscapedSlashes>,
         listener: &[Arc<FilterConfig>],
         request: &RequestView<'_>,
+        mut route: impl FnMut(&RequestView<'_>) -> Option<&'c Arc<Route>>,
     ) -> Result<(), PathError> {
         if setting != Some(EscapedSlashes::Keep) {
             return Ok(());
@@ -30,25 +33,28 @@ impl VirtualHost {
         let slashes = request.path.replace("%2F", "/");
         let both = slashes.replace("%5C", "/");
         let mut readings = [&slashes, &both].into_iter();
-        match readings.any(|path| path != request.path && self.may_evade(listener, request, path)) {
+        let evades = |path: &String| {
+            path != request.path && Self::may_evade(listener, request, path, &mut route)
+        };
+        match readings.any(evades) {
             true => Err(PathError::AmbiguousSlash),
             false => Ok(()),
         }
     }
 
-    fn may_evade(
-        &self,
+    fn may_evade<'c>(
         listener: &[Arc<FilterConfig>],
         request: &RequestView<'_>,
         decoded: &str,
+        mut route: impl FnMut(&RequestView<'_>) -> Option<&'c Arc<Route>>,
     ) -> bool {
         let Some(path) = &normalize_without_dots(decoded) else {
             return true;
         };
-        let Some(taken) = self.route_with_filters(listener, request) else {
+        let Some(taken) = route(request) else {
             return false;
         };
-        let meant = self.route_with_filters(listener, &RequestView { path, ..*request });
+        let meant = route(&RequestView { path, ..*request });
         // A rewrite may turn `x..%2F` into `..%2F`.
         let kept = RequestPath::from_normalized(request.path.into());
         let rewritten = taken.rewrite.path.apply(&kept).unwrap_or_default();
