@@ -11,6 +11,7 @@ mod connection_close;
 mod connection_limits;
 mod connection_pool;
 mod databases;
+mod decision;
 mod defaults;
 mod discovery;
 mod dns_endpoints;
