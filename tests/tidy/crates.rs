@@ -12,8 +12,15 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("mesh", &["base"]),
     ("proxy", &["base"]),
     ("services", &["base", "proxy"]),
-    ("node", &["base", "store", "mesh", "proxy", "services"]),
-    ("cli", &["base", "store", "mesh", "proxy", "services"]),
+    ("formats", &["base", "proxy"]),
+    (
+        "node",
+        &["base", "store", "mesh", "proxy", "services", "formats"],
+    ),
+    (
+        "cli",
+        &["base", "store", "mesh", "proxy", "services", "formats"],
+    ),
 ];
 
 /// The crates that users name by path, and their groups. They stay directly in `crates/`.
@@ -31,6 +38,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("proxy", "mesh-report"),
     ("store-client", "mesh-identity"),
     ("cli-node", "node"),
+    ("cli-observe", "dashboard"),
 ];
 
 /// The crates that do no I/O.

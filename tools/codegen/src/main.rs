@@ -73,7 +73,7 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
     };
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let crates = workspace.join("crates");
-    let mut outputs = vec![("proxy/xds-resources", envoy::generate(&workspace)?)];
+    let mut outputs = vec![("formats/xds-resources", envoy::generate(&workspace)?)];
     for target in CRATES {
         let protos = crates.join(target.name).join("proto");
         outputs.push((target.name, generate(target, &protos)?));

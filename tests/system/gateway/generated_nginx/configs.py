@@ -81,7 +81,7 @@ def generate(random: Random) -> Config:
 
 def check_coverage() -> None:
     """Every entry of the importer's table that allows the exit code 0 is generated, or has a reason not to be."""
-    source = (ROOT / "crates/proxy/import/src/nginx/directives.rs").read_text()
+    source = (ROOT / "crates/formats/import/src/nginx/directives.rs").read_text()
     table = re.sub(r"(?m)^ *//.*", "", source.partition("const TABLE")[2].partition("\n];")[0])
     rows = re.findall(r'(?s)\n    \(\s*(.*?)"([^"]*)",?(?:\n    )?\),(?=\s*\n    \(|\s*$)', table)
     check(rows and len(rows) == table.count("\n    ("), "cannot read the table in directives.rs")
