@@ -162,7 +162,7 @@ impl Follower {
     /// Describes an exit, with the remedy if the reload signal has caused it.
     pub(super) fn describe_exit(&self, status: ExitStatus) -> String {
         // A script exits with 128 plus the signal that has killed its program.
-        let fatal = status.signal().or(status.code().map(|it| it - 128));
+        let fatal = status.signal().or_else(|| status.code().map(|it| it - 128));
         let remedy = self.signalled.filter(|it| fatal == Some(*it as i32));
         let remedy = remedy.map(|signal| {
             format!(

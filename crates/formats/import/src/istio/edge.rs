@@ -94,12 +94,8 @@ fn http_sites<'a>(services: &[VirtualService<'a>], gateways: &Gateways<'a>) -> V
             );
         }
     }
-    for server in gateways
-        .servers
-        .iter()
-        .filter(is_http)
-        .filter(|it| it.redirects_to_https)
-    {
+    let http_servers = gateways.servers.iter().filter(is_http);
+    for server in http_servers.filter(|it| it.redirects_to_https) {
         for host in &server.hosts {
             let site = Site {
                 origin: server.origin,

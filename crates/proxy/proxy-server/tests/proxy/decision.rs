@@ -186,7 +186,9 @@ impl Fixture {
                 None => outcome.contains(&format!("respond {status}")),
             },
         };
-        agrees.then_some(()).ok_or(format!("explain: {outcome}"))
+        agrees
+            .then_some(())
+            .ok_or_else(|| format!("explain: {outcome}"))
     }
 
     /// `expect` asserts the action of the route, whatever responds before it.
@@ -263,7 +265,9 @@ fn check_replay(is_sampled: bool, rows: &[ImpactRow], observed: &Observed) -> Re
     };
     let describe = |row: &ImpactRow| format!("{:?} {}", row.effect, row.after);
     let rows = Vec::from_iter(rows.iter().map(describe));
-    agrees.then_some(()).ok_or(format!("replay: {rows:?}"))
+    agrees
+        .then_some(())
+        .ok_or_else(|| format!("replay: {rows:?}"))
 }
 
 #[tokio::test]
