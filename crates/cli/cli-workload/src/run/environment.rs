@@ -126,7 +126,10 @@ pub(super) fn for_keys(
 ) -> Vec<(&'static str, String)> {
     let (endpoint, prefix) = (keys.endpoint, keys.prefix.trim_end_matches('/'));
     let mut variables = vec![
-        ("SKEIN_KEYS_URL", format!("http://{endpoint}/v1/keys/{prefix}")),
+        (
+            "SKEIN_KEYS_URL",
+            format!("http://{endpoint}/v1/keys/{prefix}"),
+        ),
         ("SKEIN_KEYS_ENDPOINT", format!("http://{endpoint}")),
         ("SKEIN_KEYS_PREFIX", keys.prefix.clone()),
     ];
