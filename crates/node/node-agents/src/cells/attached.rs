@@ -35,6 +35,8 @@ struct Agent {
     node: Option<(NodeId, Position)>,
     /// Whether gossip has an entry for it.
     is_listed: bool,
+    /// Whether it has announced its departure. Just after a move, it still looks alive in cell 0.
+    has_left: bool,
 }
 
 impl Attached {
@@ -59,6 +61,7 @@ impl Attached {
         state.addresses.extend(address.map(|it| (node_id, it)));
         let agent = state.agents.entry(id).or_default();
         agent.node = Some((node_id, node.position));
+        agent.has_left = node.liveness == Some(Liveness::Left);
         if node.position.cell.is_relayed() {
             agent.is_listed = true;
             self.gossip.relay(node_id, Some(node));
@@ -85,6 +88,7 @@ impl Attached {
             let live = peers.peer(id).filter(|it| it.liveness == Liveness::Alive);
             let is_gone = live.is_none() && silence >= Some(DEAD_NODE_GRACE_PERIOD);
             let has_returned = live.is_some_and(|it| it.via == Via::Gossip)
+                && !agent.has_left
                 && !(is_open && position.cell.is_relayed());
             if (is_gone || has_returned) && std::mem::take(&mut agent.is_listed) {
                 self.gossip.relay(id, None);
