@@ -2,7 +2,8 @@
 //!
 //! A key gets a list of versions at its first change within a *scope*. The list starts with the state
 //! before that change, and ends with the current one. So a key without a list has not changed since
-//! its scope's start, and a new policy copies nothing. A put of the same value and lease is no change.
+//! its scope's start, and a new policy copies nothing. A put of the same value and lease adds no
+//! version.
 
 mod retention;
 pub(crate) mod shrinking;

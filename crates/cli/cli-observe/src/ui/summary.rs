@@ -86,7 +86,7 @@ pub(super) async fn last_change(store: &Client, kv: &KeyValue) -> Option<Value> 
         keys.history(request).await
     });
     let change = reading.await.ok()?.changes.pop()?;
-    // A put of the same value has a later revision, but is no change.
+    // A put of the same value has a later revision, but changes nothing.
     let is_repeat = change.revision < kv.mod_revision && kv.lease == 0;
     ((change.revision == kv.mod_revision || is_repeat) && change.time_ms > 0)
         .then(|| json!({ "time_ms": change.time_ms, "author": change.author }))
