@@ -15,6 +15,7 @@ mod listen;
 mod locations;
 mod pattern;
 mod request;
+mod route;
 mod stream;
 mod syntax;
 mod tables;

@@ -13,7 +13,6 @@ use super::locations::Entry;
 use super::pattern::Regex;
 use super::syntax::Directive;
 use super::tables::{self, Group};
-use super::template::Template;
 use crate::finding::{Finding, Impact};
 use crate::options::Options;
 use crate::output::Output;
@@ -45,8 +44,6 @@ pub(super) struct Context<'a> {
     pub(super) table_values: usize,
     tables: HashMap<*const Directive, Groups<'a>>,
     regexes: HashMap<(String, bool), Result<Rc<Regex>, String>>,
-    /// What each header value was made from.
-    header_values: HashMap<String, Template>,
     pub(super) work: usize,
 }
 
@@ -66,27 +63,12 @@ impl<'a> Context<'a> {
             table_values: 0,
             tables: HashMap::new(),
             regexes: HashMap::new(),
-            header_values: HashMap::new(),
             work: 0,
         }
     }
 
     pub(super) fn report(&mut self, at: &Directive, impact: Impact, consequence: &str) {
         self.findings.insert(finding(at, impact, consequence));
-    }
-
-    /// Writes a header value, and keeps its parts for [`Self::header_template`].
-    pub(super) fn write_header(&mut self, template: &Template) -> Result<String, String> {
-        let value = template.to_header()?;
-        self.header_values.insert(value.clone(), template.as_sent());
-        Ok(value)
-    }
-
-    /// The parts of a header value in a route. One that [`Self::write_header`] did not write is fixed.
-    pub(super) fn header_template(&self, value: &Value) -> Option<Template> {
-        let value = value.as_str()?;
-        let known = self.header_values.get(value).cloned();
-        Some(known.unwrap_or_else(|| value.into()))
     }
 
     pub(super) fn add(&mut self, origin: &Directive, resource: Value) {

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::condition::{Paths, Region, Search};
 use super::context::Context;
 use super::listen::{Socket, sockets};
-use super::pattern::escape;
 use super::request::{Request, Site};
+use super::route::Route;
 use super::syntax::Directive;
 use crate::finding::Impact::{Behavior, Routing, Security};
 use crate::value::{unique, without_defaults};
@@ -173,22 +173,35 @@ fn domains(
     domains
 }
 
+/// The result of one run of the search.
+struct Run {
+    region: Region,
+    route: Value,
+    /// What can replace the expression in the route's `rewrite` or `redirect`.
+    path_prefix: Option<String>,
+}
+
 fn routes<'a>(site: &Site<'_, 'a>, cx: &mut Context<'a>) -> Result<Vec<Value>, String> {
-    let (mut search, mut routes) = (Search::new(), Vec::<(Region, Value)>::new());
+    let (mut search, mut routes) = (Search::new(), Vec::<Run>::new());
     let mut runs = 0;
     while runs < RUNS_MAX + cx.table_values {
         runs += 1;
-        let route = without_defaults(Request::run(site, &mut search, cx));
+        let Route { fields, path, .. } = Request::run(site, &mut search, cx);
+        let route = without_defaults(fields);
         cx.spend(1000 + 4 * route.to_string().len())?;
         if search.region.others.len() > CONDITIONS_MAX {
             break;
         }
         // A test that made no difference needs no route.
         while routes
-            .pop_if(|last| last.1 == route && search.region.covers(&last.0))
+            .pop_if(|last| last.route == route && search.region.covers(&last.region))
             .is_some()
         {}
-        routes.push((search.region.clone(), route));
+        routes.push(Run {
+            region: search.region.clone(),
+            route,
+            path_prefix: path.to_path_prefix(search.region.paths.start()),
+        });
         if !search.advance() {
             return Ok(with_matches(routes));
         }
@@ -199,41 +212,30 @@ fn routes<'a>(site: &Site<'_, 'a>, cx: &mut Context<'a>) -> Result<Vec<Value>, S
     ))
 }
 
-fn with_matches(routes: Vec<(Region, Value)>) -> Vec<Value> {
+fn with_matches(runs: Vec<Run>) -> Vec<Value> {
     let (mut all, mut taken) = (Vec::new(), HashSet::new());
-    for (region, mut route) in routes {
-        let conditions = region.to_match(|path| taken.contains(&json!({"path": path})));
-        if let Paths::Prefix(prefix) = &region.paths
+    for mut run in runs {
+        let conditions = run
+            .region
+            .to_match(|path| taken.contains(&json!({"path": path})));
+        if let (Paths::Prefix(_), Some(prefix)) = (&run.region.paths, &run.path_prefix)
             && conditions.get("path_regex").is_none()
         {
             for field in ["rewrite", "redirect"] {
-                if let Some(change) = route.get_mut(field) {
-                    simplify(change, prefix);
+                if let Some(change) = run.route.get_mut(field) {
+                    change["path_prefix"] = json!(prefix);
+                    change["path_regex"] = Value::Null;
                 }
             }
         }
         if taken.insert(conditions.clone())
-            && let Value::Object(mut fields) = route
+            && let Value::Object(mut fields) = run.route
         {
             fields.shift_insert(0, "match".to_owned(), conditions);
             all.push(without_defaults(fields.into()));
         }
     }
     all
-}
-
-/// Uses `path_prefix` in place of an expression that does the same.
-fn simplify(change: &mut Value, prefix: &str) {
-    let regex = &change["path_regex"];
-    let to = regex["substitution"]
-        .as_str()
-        .and_then(|it| it.strip_suffix(r"\1"));
-    if let Some(to) = to.filter(|it| it.ends_with('/') && !it.contains('\\'))
-        && regex["pattern"] == format!("^{}(.*)$", escape(prefix))
-    {
-        change["path_prefix"] = json!(to);
-        change["path_regex"] = Value::Null;
-    }
 }
 
 /// Takes the host's filters out of the routes. Routes with the same limit must share its counters.

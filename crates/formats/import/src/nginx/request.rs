@@ -24,6 +24,7 @@ use super::context::Context;
 use super::grading::Approximation;
 use super::listen::Socket;
 use super::locations::{self, Role};
+use super::route::{Route, respond};
 use super::syntax::{Directive, Scope};
 use super::template::{Part, Template};
 use crate::finding::Impact::{self, Routing, Security};
@@ -89,7 +90,7 @@ enum Flow {
     Next,
     Last,
     Break,
-    Reply(Value),
+    Reply(Route),
 }
 
 #[derive(PartialEq, Eq)]
@@ -100,16 +101,12 @@ enum Found {
     AddSlash(String),
 }
 
-fn respond(status: u16) -> Value {
-    json!({"respond": {"status": status}})
-}
-
 impl<'s, 'a> Request<'s, 'a> {
     pub(super) fn run(
         site: &'s Site<'s, 'a>,
         search: &'s mut Search,
         cx: &'s mut Context<'a>,
-    ) -> Value {
+    ) -> Route {
         let state = State {
             scope: site.socket.scope(site.server),
             uri: Part::Path.into(),
@@ -258,7 +255,7 @@ impl<'s, 'a> Request<'s, 'a> {
         result
     }
 
-    fn enter_server(&mut self) -> Result<Value, String> {
+    fn enter_server(&mut self) -> Result<Route, String> {
         self.choose_server()?;
         if let Some(verify) = self.state.scope.unless_off("ssl_verify_client")
             && self.site.socket.is_tls
@@ -273,7 +270,7 @@ impl<'s, 'a> Request<'s, 'a> {
         self.run_server()
     }
 
-    fn run_server(&mut self) -> Result<Value, String> {
+    fn run_server(&mut self) -> Result<Route, String> {
         self.state.is_rewritten = false;
         let flow = self.script(self.server())?;
         self.state.keeps_prefix = self.state.is_rewritten && matches!(flow, Flow::Break);
@@ -378,7 +375,7 @@ impl<'s, 'a> Request<'s, 'a> {
         Ok(Found::Tentative)
     }
 
-    fn dispatch(&mut self) -> Result<Value, String> {
+    fn dispatch(&mut self) -> Result<Route, String> {
         let found = self.locate()?;
         self.report_redirect();
         if self.state.scope.get("internal").is_some() && !self.state.is_internal {
@@ -395,7 +392,7 @@ impl<'s, 'a> Request<'s, 'a> {
     }
 
     /// An internal redirect to a path or a named location.
-    fn go_to(&mut self, target: &Template) -> Result<Value, String> {
+    fn go_to(&mut self, target: &Template) -> Result<Route, String> {
         (self.state.is_internal, self.state.if_missing) = (true, None);
         let Some(name) = target.as_text().filter(|it| it.starts_with('@')) else {
             (self.state.uri, self.state.query) = target.split_before('?');
@@ -412,7 +409,7 @@ impl<'s, 'a> Request<'s, 'a> {
         self.enter_location()
     }
 
-    fn enter_location(&mut self) -> Result<Value, String> {
+    fn enter_location(&mut self) -> Result<Route, String> {
         let flow = match self.location() {
             Some(location)
                 if !self.state.scope.is_closed() && !self.enter_limit_except(location)? =>
@@ -443,7 +440,7 @@ impl<'s, 'a> Request<'s, 'a> {
         Ok(is_limited)
     }
 
-    fn after_script(&mut self, flow: Flow) -> Result<Value, String> {
+    fn after_script(&mut self, flow: Flow) -> Result<Route, String> {
         match flow {
             _ if self.state.scope.is_closed() => return Ok(respond(503)),
             Flow::Reply(route) => return self.finish(route, Vec::new()),
@@ -466,7 +463,7 @@ impl<'s, 'a> Request<'s, 'a> {
     }
 
     /// Adds what applies to every response of the scope.
-    fn finish(&mut self, mut route: Value, mut filters: Vec<Value>) -> Result<Value, String> {
+    fn finish(&mut self, mut route: Route, mut filters: Vec<Value>) -> Result<Route, String> {
         self.check_file_test(&route)?;
         if let Some(mut replacement) = self.error_pages(&mut route, &mut filters)? {
             prepend_filters(&mut replacement, filters);

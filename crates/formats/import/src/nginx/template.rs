@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use serde_json::{Value, json};
 
-use super::pattern::Regex;
+use super::pattern::{Regex, escape};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Part {
@@ -20,6 +20,13 @@ pub(super) enum Part {
 /// No text is empty, or next to another.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Template(Vec<Part>);
+
+pub(super) struct HeaderValue {
+    /// In Skein's syntax.
+    pub(super) text: String,
+    /// See [`Template::as_sent`].
+    pub(super) sent: Template,
+}
 
 impl FromIterator<Part> for Template {
     fn from_iter<I: IntoIterator<Item = Part>>(parts: I) -> Self {
@@ -135,6 +142,22 @@ impl Template {
         }
     }
 
+    /// The `path_prefix` that gives this path in a route for the directory `prefix`.
+    pub(super) fn to_path_prefix(&self, prefix: &str) -> Option<String> {
+        let [Part::Text(to), Part::Group(regex, 1)] = self.parts() else {
+            return None;
+        };
+        (to != prefix && to.ends_with('/') && regex.text == escape(prefix) + "(.*)")
+            .then(|| encode(to))
+    }
+
+    /// A fixed path that is spelled the same in a URL and on the disk.
+    pub(super) fn as_plain_path(&self) -> Option<&str> {
+        let path = self.as_text()?;
+        let is_plain = path.bytes().all(|it| is_verbatim(it) && it != b'%');
+        is_plain.then_some(if path.is_empty() { "/" } else { path })
+    }
+
     /// The path field of a `rewrite` or `redirect` that gives this path.
     pub(super) fn to_path_change(&self) -> Result<Value, String> {
         if self.as_prefix_change().is_some_and(|(from, to)| from == to) {
@@ -191,8 +214,7 @@ impl Template {
         self.0.iter().enumerate().map(sent).collect()
     }
 
-    /// A header value in Skein's syntax.
-    pub(super) fn to_header(&self) -> Result<String, String> {
+    pub(super) fn to_header(&self) -> Result<HeaderValue, String> {
         let (mut value, mut rest) = (String::new(), self.parts());
         let request_uri = Self::request_uri();
         while let [part, tail @ ..] = rest {
@@ -209,7 +231,10 @@ impl Template {
             value += &text.ok_or_else(|| format!("a header cannot contain {}", part.describe()))?;
             rest = tail;
         }
-        Ok(value.trim().to_owned())
+        Ok(HeaderValue {
+            text: value.trim().to_owned(),
+            sent: self.as_sent(),
+        })
     }
 }
 
@@ -258,8 +283,12 @@ fn header_variable(name: &str) -> Option<String> {
     Some(variable.to_owned())
 }
 
+fn is_verbatim(byte: u8) -> bool {
+    byte.is_ascii_graphic() && byte != b'\\'
+}
+
 fn encode(path: &str) -> String {
-    let spell = |byte: u8| match byte.is_ascii_graphic() && byte != b'\\' {
+    let spell = |byte: u8| match is_verbatim(byte) {
         true => char::from(byte).to_string(),
         false => format!("%{byte:02X}"),
     };

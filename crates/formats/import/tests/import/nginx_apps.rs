@@ -273,3 +273,26 @@ fn the_settings_of_ssi_block_the_import_but_close_no_server() {
     let text = proxy("ssi on; ssi_types text/css;");
     assert_import(&text, false, &["bodies are sent unchanged", "to:app-1"]);
 }
+
+#[test]
+fn a_fixed_location_is_not_taken_for_a_template_with_the_same_spelling() {
+    let text = format!(
+        "{CHECK} location @in {{ return 302 '/in?rd=%REQ(:path)%'; }}
+        location /other/ {{ return 302 /in?rd=$request_uri; }}
+        location / {{ auth_request /check; error_page 401 = @in; proxy_pass http://app:1; }}"
+    );
+    assert_import(&text, false, &["an error page cannot change the status"]);
+}
+
+#[test]
+fn only_a_change_of_the_matched_directory_becomes_a_path_prefix() {
+    for (script, change) in [
+        ("proxy_pass http://app:1/v2/;", "path_prefix:/v2/"),
+        ("rewrite ^/a/(.*) /v2/$1 permanent;", "path_prefix:/v2/"),
+        ("proxy_pass http://app:1/v2;", r"substitution:/v2\\1"),
+        ("rewrite ^/(.*) /v2/$1 permanent;", r"substitution:/v2/\\1"),
+    ] {
+        let text = format!("location = /a {{ return 204; }} location /a/ {{ {script} }}");
+        assert_import(&text, true, &[change]);
+    }
+}

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::Request;
+use super::{Request, Route};
 use crate::finding::Impact::{Behavior, Security};
 use crate::nginx::syntax::{Directive, Scope};
 use crate::nginx::template::FORWARDED_FOR;
@@ -89,7 +89,7 @@ impl Request<'_, '_> {
         }
     }
 
-    pub(super) fn report_differences(&mut self, route: &Value) {
+    pub(super) fn report_differences(&mut self, route: &Route) {
         let (scope, server) = (self.state.scope.clone(), self.server());
         let block = self.location().unwrap_or(server);
         let mut all = Vec::from_iter(SERVER.map(|it| (server, it)));
@@ -118,7 +118,7 @@ impl Request<'_, '_> {
         }
     }
 
-    fn report_forwarding(&mut self, pass: &Directive, route: &Value) {
+    fn report_forwarding(&mut self, pass: &Directive, route: &Route) {
         let (scope, is_http) = (&self.state.scope, pass.name == "proxy_pass");
         let timeout = pass.name.replace("pass", "connect_timeout");
         let cases = [
@@ -159,10 +159,10 @@ impl Request<'_, '_> {
                 let text = "a client's header that has this name with underscores is removed";
                 self.cx.report(header, Behavior, text);
             }
-            let value = &route["headers"]["request"]["set"][&name];
-            let value = self.cx.header_template(value).unwrap_or_default();
+            let value = route.request_headers.get(&name);
+            let has = |variable| value.is_some_and(|it| it.has_variable(variable));
             if name != "x-forwarded-for"
-                && value.has_variable(FORWARDED_FOR)
+                && has(FORWARDED_FOR)
                 && !header.arg(1).contains("proxy_add_x_forwarded_for")
             {
                 self.cx.report(header, Security, "$http_x_forwarded_for also lists the peer here; use `set_real_ip_from` and $remote_addr");
@@ -171,7 +171,7 @@ impl Request<'_, '_> {
                 let text = "$http_x_forwarded_proto is the scheme of the connection here, unless a trusted proxy sent it";
                 self.cx.report(header, Behavior, text);
             }
-            if value.has_variable("host") && header.arg(1).contains("$host") {
+            if has("host") && header.arg(1).contains("$host") {
                 self.cx.report(
                     header,
                     Behavior,

@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 
-use super::Request;
 use super::differences::OTHER_LOCATION;
 use super::files::DIRECTORY;
 use super::files::merge::{fixed_files, further_guards};
 use super::files::types::type_of;
 use super::filters::limits;
+use super::{Request, Route, respond};
 use crate::finding::Impact::{self, Behavior, Routing, Security};
 use crate::nginx::syntax::Directive;
 use crate::value::{items, size};
@@ -44,7 +44,7 @@ impl<'a> Request<'_, 'a> {
         &mut self,
         page: &'a Directive,
         status: Option<u16>,
-    ) -> Result<Value, String> {
+    ) -> Result<Route, String> {
         self.at = page;
         self.detour(|request| {
             (request.state.is_error_page, request.state.index) = (true, None);
@@ -67,7 +67,7 @@ impl<'a> Request<'_, 'a> {
     }
 
     /// The route that takes over from an error, status included.
-    pub(super) fn replacement(&mut self, status: u64) -> Result<Option<Value>, String> {
+    pub(super) fn replacement(&mut self, status: u64) -> Result<Option<Route>, String> {
         let Some(page) = self.page_for(status).filter(|it| is_fallback(it)) else {
             return Ok(None);
         };
@@ -92,7 +92,7 @@ impl<'a> Request<'_, 'a> {
         &mut self,
         status: u64,
         guards: &mut Vec<Value>,
-    ) -> Result<Option<Value>, String> {
+    ) -> Result<Option<Route>, String> {
         let scope = &self.state.scope;
         if self.state.is_error_page
             && scope.is_on("recursive_error_pages")
@@ -120,7 +120,7 @@ impl<'a> Request<'_, 'a> {
     }
 
     fn compare_headers(&mut self, page: &Directive, target: &Value) {
-        let mut here = json!({"respond": {"status": 500}});
+        let mut here = respond(500);
         self.detour(|it| it.response_headers(&mut here));
         if here["headers"]["response"] != target["headers"]["response"] {
             self.cx.report(page, Behavior, OTHER_LOCATION);
@@ -132,7 +132,7 @@ impl<'a> Request<'_, 'a> {
         &mut self,
         route: &mut Value,
         passed: &mut Vec<Value>,
-    ) -> Result<Option<Value>, String> {
+    ) -> Result<Option<Route>, String> {
         if let Some(status) = fixed_status(route)
             && let Some(replacement) = self.fixed_replacement(status, passed)?
         {
@@ -260,7 +260,7 @@ impl<'a> Request<'_, 'a> {
     }
 
     /// The file or text of `target`, the route of the page's location.
-    fn page_body(&mut self, target: &Value, listed: &[u64]) -> Option<Value> {
+    fn page_body(&mut self, target: &Route, listed: &[u64]) -> Option<Value> {
         if let Some(body) = target["respond"]["body"].as_str() {
             let is_json = serde_json::from_str::<Value>(body).is_ok();
             let format = match text_type(target)?.split(';').next()? {

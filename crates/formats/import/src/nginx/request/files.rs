@@ -7,7 +7,7 @@ pub(super) mod types;
 
 use serde_json::{Value, json};
 
-use super::{Request, prepend_filters, respond};
+use super::{Request, Route, prepend_filters, respond};
 use crate::finding::Impact::{Behavior, Routing, Security};
 use crate::nginx::condition::{Paths, Test};
 use crate::nginx::locations::{forwards, split};
@@ -41,7 +41,7 @@ struct Candidates {
 }
 
 impl<'a> Request<'_, 'a> {
-    pub(super) fn serve_files(&mut self, guards: Vec<Value>) -> Result<Value, String> {
+    pub(super) fn serve_files(&mut self, guards: Vec<Value>) -> Result<Route, String> {
         if let Some(index) = self.state.index.clone() {
             return self.serve_index(&index, guards);
         }
@@ -74,8 +74,8 @@ impl<'a> Request<'_, 'a> {
         let Some(file) = self.file(&candidates.uri)? else {
             return self.finish(respond(404), guards);
         };
-        let route = json!({"files": self.settings(&file, &candidates)?, "rewrite": file.path.to_path_change()?});
-        let mut route = self.finish(route, guards)?;
+        let fields = json!({"files": self.settings(&file, &candidates)?, "rewrite": file.path.to_path_change()?});
+        let mut route = self.finish(Route::new(fields, file.path), guards)?;
         self.at = try_files
             .or(self.state.if_missing)
             .or_else(|| self.location())
@@ -406,7 +406,7 @@ impl<'a> Request<'_, 'a> {
     }
 
     /// The route of the requests that name no file; `None` if they get a 404.
-    fn next_route(&mut self, last: Option<&String>) -> Result<Option<Value>, String> {
+    fn next_route(&mut self, last: Option<&String>) -> Result<Option<Route>, String> {
         if let Some(block) = self.state.if_missing.take() {
             return self
                 .detour(|it| it.enter_if(block).and_then(|flow| it.after_script(flow)))

@@ -201,7 +201,7 @@ impl<'a> Request<'_, 'a> {
         }
         let url = self.value(target).ok()?;
         if !url.start().starts_with(['/', '@']) {
-            return url.to_header().is_ok().then(|| url.as_sent());
+            return url.to_header().ok().map(|it| it.sent);
         }
         let route = self.go_to(&url).ok()?;
         // nginx serves these pages of oauth2-proxy in place. They also work at their own URL.
@@ -210,17 +210,15 @@ impl<'a> Request<'_, 'a> {
             let path = path
                 .as_text()
                 .filter(|it| it.ends_with("/oauth2/sign_in") || it.ends_with("/oauth2/start"))?;
-            let named = &route["headers"]["request"]["set"]["x-auth-request-redirect"];
-            let named = self.cx.header_template(named);
+            let named = route
+                .request_headers
+                .get("x-auth-request-redirect")
+                .cloned();
             let back = named.filter(|it| it.ends_with(&Template::request_uri()));
             let back = back.unwrap_or_else(Template::request_uri);
             return Some(Template::from(&*format!("{path}?rd=")).then(&back));
         }
-        let places = [
-            "/headers/response/set/location",
-            "/respond/headers/location",
-        ];
-        (places.iter()).find_map(|it| self.cx.header_template(route.pointer(it)?))
+        route.location
     }
 }
 

@@ -4,12 +4,12 @@ use std::rc::Rc;
 
 use serde_json::{Value, json};
 
-use super::{Request, UNTRUSTED_PROTO};
+use super::{Request, Route, UNTRUSTED_PROTO};
 use crate::finding::Impact::{Behavior, Routing, Telemetry};
 use crate::nginx::condition::Test;
 use crate::nginx::grading::{Approximation, SCHEMES};
 use crate::nginx::syntax::{Directive, parse_time, pieces};
-use crate::nginx::template::{FORWARDED_FOR, Part, Template};
+use crate::nginx::template::{FORWARDED_FOR, HeaderValue, Part, Template};
 use crate::nginx::upstream::Upstream;
 
 /// Skein sets these itself, for each hop.
@@ -22,7 +22,7 @@ impl<'a> Request<'_, 'a> {
     pub(super) fn request_headers(
         &mut self,
         upstream: &Upstream<'a>,
-        route: &mut Value,
+        route: &mut Route,
     ) -> Result<(), String> {
         route["rewrite"]["host"] = json!(upstream.host());
         for directive in self.state.scope.all(&upstream.setting("set_header")) {
@@ -40,8 +40,8 @@ impl<'a> Request<'_, 'a> {
                 "x-request-id" => {}
                 _ if is_framing(&name) => {}
                 _ => match self.header_value(text) {
-                    Some(value) if value == format!("%REQ({name})%") => {}
-                    Some(value) => route["headers"]["request"]["set"][name] = json!(value),
+                    Some(value) if value.text == format!("%REQ({name})%") => {}
+                    Some(value) => route.set_request_header(&name, value),
                     None => remove(&mut route["headers"]["request"], &name),
                 },
             }
@@ -87,7 +87,7 @@ impl<'a> Request<'_, 'a> {
         self.value(&text.replace("$host:$server_port", "$http_host"))
     }
 
-    fn host(&mut self, text: &str, route: &mut Value) -> Result<(), String> {
+    fn host(&mut self, text: &str, route: &mut Route) -> Result<(), String> {
         let value = self.value_with_port(text)?;
         route["rewrite"]["host"] = json!(value.as_text());
         match value.as_variable() {
@@ -119,7 +119,7 @@ impl<'a> Request<'_, 'a> {
         !self.site.listener["trusted_proxies"].is_null()
     }
 
-    fn forwarded_proto(&mut self, text: &str, route: &mut Value) -> Result<(), String> {
+    fn forwarded_proto(&mut self, text: &str, route: &mut Route) -> Result<(), String> {
         let (value, trusts) = (self.value(text)?, self.has_trusted_proxies());
         if value.as_variable() == Some("http_x_forwarded_proto") {
             if trusts {
@@ -134,15 +134,14 @@ impl<'a> Request<'_, 'a> {
                 self.copy_proto(&value, route)?;
             }
         } else if trusts || value.as_text() != Some(self.site.socket.scheme()) {
-            let value = self.cx.write_header(&value)?;
-            route["headers"]["request"]["set"]["x-forwarded-proto"] = json!(value);
+            route.set_request_header("x-forwarded-proto", value.to_header()?);
         }
         Ok(())
     }
 
     /// nginx passes on the `https` of a balancer that ends TLS. Without it, applications redirect
     /// to HTTPS forever.
-    fn keep_proto(&mut self, route: &mut Value) -> Result<(), String> {
+    fn keep_proto(&mut self, route: &mut Route) -> Result<(), String> {
         if self.has_trusted_proxies() {
             self.report(Behavior, "X-Forwarded-Proto is replaced by the scheme of the connection, unless the peer is in `trusted_proxies`");
             return Ok(());
@@ -152,16 +151,16 @@ impl<'a> Request<'_, 'a> {
         if !self.site.socket.is_tls
             && self.test(&Test::Part("x-forwarded-proto".to_owned(), https))?
         {
-            route["headers"]["request"]["set"]["x-forwarded-proto"] = json!("https");
+            route.set_request_header("x-forwarded-proto", Template::from("https").to_header()?);
         }
         Ok(())
     }
 
     /// Skein replaces the header with the connection's scheme, so each other scheme gets a route.
-    fn copy_proto(&mut self, received: &Template, route: &mut Value) -> Result<(), String> {
+    fn copy_proto(&mut self, received: &Template, route: &mut Route) -> Result<(), String> {
         for scheme in SCHEMES {
             if scheme != self.site.socket.scheme() && self.is_equal(received, scheme)? {
-                route["headers"]["request"]["set"]["x-forwarded-proto"] = json!(scheme);
+                route.set_request_header("x-forwarded-proto", Template::from(scheme).to_header()?);
                 return Ok(());
             }
         }
@@ -170,7 +169,7 @@ impl<'a> Request<'_, 'a> {
     }
 
     /// Skein appends the peer to the list, and nginx the client.
-    fn forwarded_for(&mut self, text: &str, route: &mut Value) -> Result<(), String> {
+    fn forwarded_for(&mut self, text: &str, route: &mut Route) -> Result<(), String> {
         let value = self.value(text)?;
         let (edit, entry) = match value.as_variable() {
             Some("proxy_add_x_forwarded_for") if !self.has_trusted_proxies() => return Ok(()),
@@ -186,13 +185,17 @@ impl<'a> Request<'_, 'a> {
             _ => None,
         };
         let (edit, entry) = appended.map_or((edit, entry), |rest| ("add", rest));
-        let entry = self.cx.write_header(&entry)?;
-        route["headers"]["request"][edit]["x-forwarded-for"] = json!(entry);
+        let entry = entry.to_header()?;
+        if edit == "set" {
+            route.set_request_header("x-forwarded-for", entry);
+        } else {
+            route["headers"]["request"][edit]["x-forwarded-for"] = json!(entry.text);
+        }
         Ok(())
     }
 
     /// `None` if the header is not sent.
-    fn header_value(&mut self, text: &str) -> Option<String> {
+    fn header_value(&mut self, text: &str) -> Option<HeaderValue> {
         let value = self.value_with_port(text);
         if value == Ok(Template::variable("host")) && !matches!(self.site.socket.port, 80 | 443) {
             self.report(Behavior, "$host includes any port that the client sent");
@@ -205,7 +208,7 @@ impl<'a> Request<'_, 'a> {
             );
         }
         value
-            .and_then(|it| self.cx.write_header(&it))
+            .and_then(|it| it.to_header())
             .inspect_err(|error| {
                 let is_diagnostic = pieces(text)
                     .any(|piece| DIAGNOSTIC.split(' ').any(|it| Some(it) == piece.variable));
@@ -215,10 +218,10 @@ impl<'a> Request<'_, 'a> {
                 );
             })
             .ok()
-            .filter(|it| !it.is_empty())
+            .filter(|it| !it.text.is_empty())
     }
 
-    pub(super) fn response_headers(&mut self, route: &mut Value) {
+    pub(super) fn response_headers(&mut self, route: &mut Route) {
         let is_error = route["respond"]["status"].as_u64() >= Some(400);
         self.add_headers(route, is_error);
         if let Some(expires) = self.state.scope.get("expires").filter(|_| !is_error)
@@ -240,7 +243,7 @@ impl<'a> Request<'_, 'a> {
         }
     }
 
-    fn add_headers(&mut self, route: &mut Value, is_error: bool) {
+    fn add_headers(&mut self, route: &mut Route, is_error: bool) {
         for directive in self.state.scope.all("add_header") {
             self.at = directive;
             let (name, is_always) = (
@@ -263,6 +266,7 @@ impl<'a> Request<'_, 'a> {
             // Forward auth passes on its cookies by itself.
             let Some(value) = self
                 .header_value(default.unwrap_or_else(|| directive.arg(1)))
+                .map(|it| it.text)
                 .filter(|it| it != "%REQ(set-cookie)%")
             else {
                 continue;
@@ -327,7 +331,7 @@ impl<'a> Request<'_, 'a> {
     }
 
     /// The directives of the headers-more module.
-    fn more_headers(&mut self, directive: &'a Directive, route: &mut Value) {
+    fn more_headers(&mut self, directive: &'a Directive, route: &mut Route) {
         self.at = directive;
         for line in &directive.args {
             let (name, text) = line.split_once(':').unwrap_or((line, ""));
@@ -335,10 +339,7 @@ impl<'a> Request<'_, 'a> {
                 return self.report(Routing, "options and wildcards are not converted");
             }
             match self.header_value(text) {
-                Some(value) => {
-                    route["headers"]["response"]["set"][name.trim().to_ascii_lowercase()] =
-                        json!(value)
-                }
+                Some(value) => route.set_response_header(&name.trim().to_ascii_lowercase(), value),
                 None => remove(&mut route["headers"]["response"], name),
             }
         }

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Request, prepend_filters};
+use super::{Request, Route, prepend_filters};
 use crate::finding::Impact::{Behavior, Routing, Security};
 use crate::nginx::condition::Paths;
 use crate::nginx::locations::split;
@@ -13,7 +13,7 @@ use crate::nginx::upstream::Upstream;
 use crate::value::{size, without_defaults};
 
 impl<'a> Request<'_, 'a> {
-    pub(super) fn forward(&mut self, pass: &'a Directive) -> Result<Value, String> {
+    pub(super) fn forward(&mut self, pass: &'a Directive) -> Result<Route, String> {
         let scope = self.state.scope.clone();
         let changes = ["proxy_method", "proxy_pass_request_headers"];
         let change = changes
@@ -45,7 +45,7 @@ impl<'a> Request<'_, 'a> {
         if is_rebuilt && !self.state.is_error_page {
             self.report(Behavior, "the rewritten path keeps the client's escapes and repeated slashes, and gains no second slash");
         }
-        let mut route = json!({
+        let fields = json!({
             "to": upstream.cluster(&scope, self.cx)?,
             "rewrite": rewrite,
             // nginx limits only the time between two reads.
@@ -54,6 +54,7 @@ impl<'a> Request<'_, 'a> {
             "max_request_body": size(body),
             "buffering": buffering,
         });
+        let mut route = Route::new(fields, path);
         self.request_headers(&upstream, &mut route)?;
         if !upstream.is_grpc() {
             route["rewrite"]["response"] = self.response_rewrite(pass);
@@ -72,7 +73,7 @@ impl<'a> Request<'_, 'a> {
     }
 
     /// With `try_files`, only the requests that name a file take `route`.
-    pub(super) fn try_files_before(&mut self, route: Value) -> Result<Value, String> {
+    pub(super) fn try_files_before(&mut self, route: Route) -> Result<Route, String> {
         let Some(directive) = self
             .state
             .scope
@@ -86,7 +87,7 @@ impl<'a> Request<'_, 'a> {
         let name = directive.args.last().filter(|it| it.starts_with('@'));
         let next = name.map(|it| self.go_to(&it.as_str().into())).transpose()?;
         self.at = directive;
-        let is_alike = |next: &Value| {
+        let is_alike = |next: &Route| {
             next["to"] == route["to"]
                 && next["rewrite"]["path_regex"] == route["rewrite"]["path_regex"]
                 && next["rewrite"]["path"] == route["rewrite"]["path"]

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use proxy_config::{HostPort, PathText};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{Flow, Request, respond};
+use super::{Flow, Request, Route, respond};
 use crate::finding::Impact::Behavior;
 use crate::nginx::condition::Paths;
 use crate::nginx::pattern::escape;
@@ -155,7 +155,7 @@ impl<'a> Request<'_, 'a> {
         })
     }
 
-    fn reply(&mut self, directive: &Directive) -> Result<Value, String> {
+    fn reply(&mut self, directive: &Directive) -> Result<Route, String> {
         let (status, text) = match directive.arg(0).parse() {
             Ok(status) => (status, directive.arg(1)),
             Err(_) => (302, directive.arg(0)),
@@ -234,7 +234,7 @@ impl<'a> Request<'_, 'a> {
         Ok(default)
     }
 
-    pub(super) fn redirect(&mut self, status: u16, url: &Template) -> Result<Value, String> {
+    pub(super) fn redirect(&mut self, status: u16, url: &Template) -> Result<Route, String> {
         if url.parts().iter().any(|it| matches!(it, Part::Group(..))) {
             self.report(
                 Behavior,
@@ -242,20 +242,19 @@ impl<'a> Request<'_, 'a> {
             );
         }
         let mut route = respond(status);
-        if let Some(mut redirect) = self.derived_url(url) {
-            redirect["code"] = json!((status != 301).then_some(status));
-            return Ok(json!({"redirect": without_defaults(redirect)}));
+        if let Some(redirect) = self.derived_redirect(status, url) {
+            return Ok(redirect);
         } else if let Some(text) = url.as_text() {
             route["respond"]["headers"] = json!({"location": text});
+            route.location = Some(url.clone());
         } else {
-            let location = self.cx.write_header(url)?;
-            route["headers"] = json!({"response": {"set": {"location": location}}});
+            route.set_response_header("location", url.to_header()?);
         }
         Ok(route)
     }
 
-    /// The fields of a `redirect`, if one can express the URL.
-    fn derived_url(&self, url: &Template) -> Option<Value> {
+    /// A route with a `redirect`, if one can express the URL.
+    fn derived_redirect(&self, status: u16, url: &Template) -> Option<Route> {
         let (url, query) = url.split_before('?');
         let absolute = ["http", "https"]
             .into_iter()
@@ -298,6 +297,8 @@ impl<'a> Request<'_, 'a> {
                 )
             }
         }
-        Some(fields)
+        fields["code"] = json!((status != 301).then_some(status));
+        let fields = json!({"redirect": without_defaults(fields)});
+        Some(Route::new(fields, path))
     }
 }

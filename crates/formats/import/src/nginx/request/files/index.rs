@@ -8,8 +8,8 @@ use crate::finding::Impact::{Behavior, Routing};
 use crate::nginx::condition::Paths;
 use crate::nginx::locations::split;
 use crate::nginx::pattern::directories::Directories;
-use crate::nginx::request::Request;
 use crate::nginx::request::differences::OTHER_LOCATION;
+use crate::nginx::request::{Request, Route};
 use crate::nginx::template::{Part, Template};
 use crate::value::{items, unique};
 
@@ -72,14 +72,15 @@ impl Request<'_, '_> {
         &mut self,
         index: &Index,
         guards: Vec<Value>,
-    ) -> Result<Value, String> {
+    ) -> Result<Route, String> {
         let tried = self.candidates()?;
         if tried.uri != index.path() || !tried.files.iter().any(|it| it == PATH) {
             return Err("its location serves another file".to_owned());
         }
         let mut files = self.type_fields()?;
         files["root"] = self.mapping();
-        self.finish(json!({"files": files}), guards)
+        let route = Route::new(json!({"files": files}), Part::Path.into());
+        self.finish(route, guards)
     }
 
     fn may_be_directory(&self, uri: &Template) -> bool {

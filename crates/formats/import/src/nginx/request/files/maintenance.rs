@@ -86,7 +86,7 @@ impl<'a> Request<'_, 'a> {
     fn maintenance_page(&mut self, test: &'a Directive, file: &str) -> Result<Value, String> {
         self.state.maintenance.assumed = Some(file.to_owned());
         let (target, status) = match self.enter_if(test)? {
-            Flow::Reply(reply) if reply == json!({"respond": {"status": 503}}) => {
+            Flow::Reply(reply) if reply.fields == json!({"respond": {"status": 503}}) => {
                 let page = self.page_for(503).ok_or(OTHER_TEST)?;
                 let status = match page.args.iter().find_map(|it| it.strip_prefix('=')) {
                     None | Some("503") => None,

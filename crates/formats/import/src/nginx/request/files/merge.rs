@@ -8,7 +8,7 @@ use super::types::{FIELDS, extension, type_of};
 use super::{DIRECTORY, PATH};
 use crate::finding::Impact::{Behavior, Routing, Security};
 use crate::nginx::request::differences::{OTHER_LOCATION, REFUSED_UPGRADE};
-use crate::nginx::request::{Request, prepend_filters};
+use crate::nginx::request::{Request, Route, prepend_filters};
 use crate::value::items;
 
 /// The filters of `route` that may reject a request which has `passed` others.
@@ -21,7 +21,7 @@ pub(in crate::nginx::request) fn further_guards(route: &Value, passed: &[Value])
 }
 
 /// The candidates of a route as fixed files; `None` if they depend on the request.
-pub(in crate::nginx::request) fn fixed_files(route: &Value) -> Option<Vec<Value>> {
+pub(in crate::nginx::request) fn fixed_files(route: &Route) -> Option<Vec<Value>> {
     let (files, mut all) = (&route["files"], Vec::new());
     for candidate in files["candidates"].as_array()? {
         let file = candidate["file"].as_str()?;
@@ -31,9 +31,7 @@ pub(in crate::nginx::request) fn fixed_files(route: &Value) -> Option<Vec<Value>
             add(file.to_owned());
             continue;
         };
-        let path = route["rewrite"]["path"]
-            .as_str()
-            .filter(|it| !it.contains('%'))?;
+        let path = route.path.as_plain_path()?;
         match (path.strip_suffix('/'), file == DIRECTORY) {
             (Some(_), true) if files["index"].is_null() => add(format!("{path}index.html")),
             (Some(_), true) => items(&files["index"])
@@ -143,7 +141,7 @@ impl Request<'_, '_> {
     }
 
     /// Merges the route for missing files into that for the files.
-    pub(super) fn fall_back(&mut self, mut route: Value, mut next: Value) -> Value {
+    pub(super) fn fall_back(&mut self, mut route: Route, mut next: Route) -> Route {
         let guards = further_guards(&next, items(&route["filters"]));
         if !guards.is_empty() {
             self.report(
@@ -211,7 +209,7 @@ impl Request<'_, '_> {
 }
 
 /// The fixed files of `next`, which has `root`, by their paths below the root of `route`.
-fn below_root(route: &Value, root: &str, next: &Value) -> Option<Vec<Value>> {
+fn below_root(route: &Value, root: &str, next: &Route) -> Option<Vec<Value>> {
     let mut all = fixed_files(next)?;
     for candidate in &mut all {
         let whole = format!("{root}{}", candidate["file"].as_str()?);
