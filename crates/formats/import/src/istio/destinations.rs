@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, HashSet};
 use std::rc::Rc;
 
+use proxy_config::normalize_host;
 use proxy_syntax::Location;
 use serde_json::{Value, json};
 
@@ -322,9 +323,9 @@ impl<'a> Destinations<'a> {
         if let Some(Value::Object(tls)) = fields.get_mut("tls") {
             // Without this, Skein would expect the name or address of the endpoint.
             let name = upstream.host.dns_name();
-            let is_own = |it: &Value| {
-                it.as_str()
-                    .is_some_and(|it| it.starts_with(&format!("{name}:")))
+            let is_own = |endpoint: &Value| {
+                let host = endpoint.as_str().and_then(|it| normalize_host(it).ok());
+                host.is_some() && host == normalize_host(&name).ok()
             };
             if !name.contains('*') && !endpoints.iter().all(is_own) {
                 tls.entry("sni").or_insert_with(|| json!(name));
