@@ -328,12 +328,14 @@ fn unsupported_value(value: &str, error: &str) -> String {
         is_variable && format!("%{name}%").parse::<HeaderTemplate>().is_err()
     };
     let variable = value.split('%').skip(1).step_by(2).find(is_unknown);
+    let in_response = json!({"response": {"set": {"a": value}}});
     match variable.and_then(|it| it.split('(').next()) {
         Some(name) if name.bytes().all(|it| it.is_ascii_uppercase() || it == b'_') => format!(
             "the header is not set, because Skein does not support this use of `%{name}%`; the \
              reference of `headers` lists the variables"
         ),
-        _ if error.contains("only available in responses") => error.to_owned(),
+        // An error that only requests have names the variable, and not the value.
+        _ if check_field("headers", &in_response).is_ok() => error.to_owned(),
         _ => "the header is not set; use at most 4096 visible ASCII characters, and `%%` for a \
               percent sign"
             .to_owned(),

@@ -277,3 +277,16 @@ fn a_route_keeps_its_trace_sampling() {
         expected
     );
 }
+
+#[test]
+fn the_reason_for_a_dropped_header_never_quotes_its_value() {
+    for (value, reason) in [
+        ("secret %RESPONSE_CODE%", "only available in responses"),
+        ("secret only available in responses %", "is not set"),
+    ] {
+        let edit = format!("request_headers_to_add: [{{ header: {{ key: a, value: {value} }} }}]");
+        let imported = import_routes(&[&format!("{REST}, {edit}")]).reports(reason);
+        let report = crate::support::findings(&imported.0).join("\n");
+        assert!(!report.contains("secret"), "{report}");
+    }
+}
