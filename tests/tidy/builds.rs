@@ -49,8 +49,24 @@ fn assert_absent(selection: &str, names: &[&str]) {
 fn the_installed_binary_has_no_test_support() {
     assert_absent(
         "-e no-dev -p skein",
-        &["shared-features", "testkit", "test-util", "simulation"],
+        &[
+            "shared-features",
+            "testkit",
+            "test-util",
+            "simulation",
+            "envoy-types",
+        ],
     );
+}
+
+#[test]
+fn the_installed_binary_maps_http2_errors_to_grpc_codes() {
+    // tonic does that only with this feature, which the tests always have.
+    for features in ["--features=node", "--no-default-features"] {
+        let packages = packages(&format!("-e no-dev -p skein {features}"));
+        let tonic = packages.iter().find(|it| it.starts_with("tonic v"));
+        assert!(tonic.unwrap().contains("server"), "{tonic:?}");
+    }
 }
 
 #[test]

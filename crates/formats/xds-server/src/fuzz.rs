@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use envoy_types::pb::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DiscoveryRequest};
 use xds_resources::{Reference, Resource, ResourceType, Resources};
 
+use crate::discovery::{DeltaDiscoveryRequest, DiscoveryRequest};
 use crate::session::Session;
 use crate::snapshot::Snapshot;
 use crate::wire::{WireRequest, client_info};

@@ -5,6 +5,7 @@
 //! session to a gRPC call.
 
 mod clients;
+mod discovery;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod message;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use envoy_types::pb::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DiscoveryRequest};
 use futures_util::TryStreamExt;
 use futures_util::stream::{once, try_unfold};
 use prometheus_client::registry::Registry;
@@ -11,6 +10,7 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::clients::{ClientStatus, Clients};
+use crate::discovery::{DeltaDiscoveryRequest, DiscoveryRequest};
 use crate::metrics::Metrics;
 use crate::source::Source;
 use crate::stream::{ClientStream, Shared};

@@ -5,17 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use envoy_types::pb::envoy::config::core::v3::Node;
-use envoy_types::pb::envoy::config::core::v3::node::UserAgentVersionType;
-use envoy_types::pb::envoy::service::discovery::v3::{
-    self as discovery, DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest,
-    DiscoveryResponse,
-};
-use envoy_types::pb::google::protobuf::Any;
-use envoy_types::pb::google::protobuf::value::Kind;
+use prost_types::value::Kind;
 use tonic::Status;
 use xds_resources::{Resource, ResourceType};
 
+use crate::discovery::{
+    self, Any, DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest, DiscoveryResponse,
+    Node, UserAgentVersion,
+};
 use crate::message::{Names, Protocol, Request, Response, Resume};
 use crate::source::{ClientInfo, ClientKind};
 
@@ -67,7 +64,6 @@ impl WireRequest for DiscoveryRequest {
             resources: response.resources.iter().map(|it| any(it)).collect(),
             type_url: response.kind.type_url().to_owned(),
             nonce: response.nonce.to_string(),
-            ..Default::default()
         }
     }
 }
@@ -103,8 +99,7 @@ impl WireRequest for DeltaDiscoveryRequest {
         let resources = response.resources.iter().map(|it| discovery::Resource {
             name: it.name.to_string(),
             version: format_version(response.revision, it.version),
-            resource: Some(any(it)),
-            ..Default::default()
+            value: Some(any(it)),
         });
         DeltaDiscoveryResponse {
             system_version_info: response_version(response),
@@ -112,7 +107,6 @@ impl WireRequest for DeltaDiscoveryRequest {
             type_url: response.kind.type_url().to_owned(),
             removed_resources: response.removed.iter().map(|it| it.to_string()).collect(),
             nonce: response.nonce.to_string(),
-            ..Default::default()
         }
     }
 }
@@ -120,7 +114,7 @@ impl WireRequest for DeltaDiscoveryRequest {
 fn any(resource: &Resource) -> Any {
     Any {
         type_url: resource.kind.type_url().to_owned(),
-        value: resource.bytes.to_vec(),
+        value: resource.bytes.clone(),
     }
 }
 
@@ -155,9 +149,9 @@ pub(crate) fn client_info(node: Option<&Node>) -> Result<ClientInfo, Status> {
             "the first request has no node id; set node.id in the client's bootstrap",
         ));
     };
-    let version = match &node.user_agent_version_type {
-        Some(UserAgentVersionType::UserAgentVersion(text)) => printable(text, NODE_TEXT_BYTES_MAX),
-        Some(UserAgentVersionType::UserAgentBuildVersion(build)) => (build.version.as_ref())
+    let version = match &node.user_agent_version {
+        Some(UserAgentVersion::Text(text)) => printable(text, NODE_TEXT_BYTES_MAX),
+        Some(UserAgentVersion::Build(build)) => (build.version.as_ref())
             .map(|it| format!("{}.{}.{}", it.major_number, it.minor_number, it.patch))
             .unwrap_or_default(),
         None => String::new(),

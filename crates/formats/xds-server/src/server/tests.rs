@@ -3,9 +3,13 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use envoy_types::pb::envoy::config::core::v3::Node;
-use envoy_types::pb::envoy::service::discovery::v3::DiscoveryResponse;
+use envoy_types::pb::envoy::config::core::v3::node::UserAgentVersionType;
+use envoy_types::pb::envoy::config::core::v3::{BuildVersion, Locality, Node};
 use envoy_types::pb::envoy::service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
+use envoy_types::pb::envoy::service::discovery::v3::{
+    DeltaDiscoveryRequest, DiscoveryRequest, DiscoveryResponse,
+};
+use envoy_types::pb::envoy::r#type::v3::SemanticVersion;
 use envoy_types::pb::google::protobuf::value::Kind;
 use envoy_types::pb::google::protobuf::{Struct, Value};
 use envoy_types::pb::google::rpc::Status as ErrorDetail;
@@ -117,6 +121,7 @@ async fn a_client_is_listed_with_its_nack_until_its_stream_ends() {
     let labels = one_field("tier", Kind::StringValue("edge".into()));
     node.metadata = Some(one_field("labels", Kind::StructValue(labels)));
     node.user_agent_name = "gRPC Go".into();
+    node.user_agent_version_type = Some(UserAgentVersionType::UserAgentVersion("1.70".into()));
     let mut runtime = first.clone();
     runtime.type_url = "type.googleapis.com/envoy.service.runtime.v3.Runtime".into();
     requests.send(runtime).await.unwrap();
@@ -139,6 +144,7 @@ async fn a_client_is_listed_with_its_nack_until_its_stream_ends() {
         panic!("not one client");
     };
     assert_eq!(client.info.kind, ClientKind::Grpc);
+    assert_eq!(client.info.version, "1.70");
     assert_eq!(client.info.labels["tier"], "edge");
     assert_eq!(client.identity.as_deref(), Some("edge"));
     assert_eq!(client.protocol, Protocol::StateOfTheWorld);
@@ -161,6 +167,71 @@ async fn a_client_is_listed_with_its_nack_until_its_stream_ends() {
         "{text}"
     );
     assert!(text.contains("xds_clients 0"), "{text}");
+}
+
+#[tokio::test]
+async fn a_delta_client_is_listed_with_its_build_zone_and_nack() {
+    let version = SemanticVersion {
+        major_number: 1,
+        minor_number: 35,
+        patch: 2,
+    };
+    let build = BuildVersion {
+        version: Some(version),
+        metadata: None,
+    };
+    let node = Node {
+        id: "edge-1".into(),
+        cluster: "unused".into(),
+        locality: Some(Locality {
+            region: "eu".into(),
+            zone: "eu-1".into(),
+            sub_zone: "rack".into(),
+        }),
+        user_agent_version_type: Some(UserAgentVersionType::UserAgentBuildVersion(build)),
+        ..Default::default()
+    };
+    let subscribe = |name: &str| DeltaDiscoveryRequest {
+        node: Some(node.clone()),
+        type_url: Secret.type_url().into(),
+        resource_names_subscribe: vec![name.into()],
+        ..Default::default()
+    };
+    let mut fixture = Fixture::new(true);
+    let (requests, receiver) = mpsc::channel(4);
+    let call = fixture
+        .client
+        .delta_aggregated_resources(ReceiverStream::new(receiver));
+    let mut responses = call.await.unwrap().into_inner();
+    requests.send(subscribe("key")).await.unwrap();
+    let response = responses.message().await.unwrap().unwrap();
+    assert!(response.system_version_info.starts_with("5/"));
+    assert_eq!(response.type_url, Secret.type_url());
+    let secret = response.resources[0].resource.as_ref().unwrap();
+    assert_eq!(secret.type_url, Secret.type_url());
+    assert_eq!(secret.value, b"5");
+
+    let mut nack = subscribe("other");
+    nack.response_nonce = response.nonce;
+    nack.error_detail = Some(ErrorDetail {
+        message: "bad".into(),
+        ..Default::default()
+    });
+    requests.send(nack).await.unwrap();
+    responses.message().await.unwrap().unwrap();
+    let client = fixture.server.clients().remove(0);
+    assert_eq!(client.info.version, "1.35.2");
+    assert_eq!(client.info.zone.as_deref(), Some("eu-1"));
+    assert_eq!(client.nacks[0].message, "bad");
+
+    let mut switch = subscribe("third");
+    switch.resource_names_unsubscribe = vec!["key".into()];
+    requests.send(switch).await.unwrap();
+    responses.message().await.unwrap().unwrap();
+    fixture.snapshots.send(snapshot(6)).unwrap();
+    requests.send(subscribe("fourth")).await.unwrap();
+    let response = responses.message().await.unwrap().unwrap();
+    assert_eq!(response.resources, []);
 }
 
 #[tokio::test]

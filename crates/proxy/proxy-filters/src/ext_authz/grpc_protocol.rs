@@ -1,17 +1,18 @@
 //! Envoy's gRPC protocol: one unary call of `envoy.service.auth.v3.Authorization/Check`.
 
+mod messages;
 mod request;
 mod response;
 
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use envoy_types::pb::envoy::service::auth::v3::CheckResponse;
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 use prost::Message as _;
 use proxy_client::Response;
 use proxy_config::filter::ext_authz::{ExtAuthz, GrpcProtocol};
 
+use self::messages::CheckResponse;
 use super::attributes::Attributes;
 use super::outcome::{Failure, Outcome};
 

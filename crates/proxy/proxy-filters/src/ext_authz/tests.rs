@@ -464,8 +464,25 @@ async fn a_grpc_check_describes_the_client_and_the_request() {
 
     let attributes = checked.attributes();
     assert_eq!(attributes.context_extensions["area"], "a");
-    assert_eq!(attributes.source.unwrap().principal, "spiffe://mesh/shop");
-    let http = attributes.request.unwrap().http.unwrap();
+    let (source, destination) = (attributes.source.unwrap(), attributes.destination.unwrap());
+    assert_eq!(source.principal, "spiffe://mesh/shop");
+    for (peer, ip, port) in [
+        (source, "192.0.2.1", 50_000),
+        (destination, "127.0.0.1", 8080),
+    ] {
+        let socket = proto::SocketAddress {
+            address: ip.into(),
+            port_specifier: Some(proto::socket_address::PortSpecifier::PortValue(port)),
+            ..Default::default()
+        };
+        let expected = proto::address::Address::SocketAddress(socket);
+        assert_eq!(peer.address.unwrap().address, Some(expected));
+    }
+    let request = attributes.request.unwrap();
+    assert!(request.time.unwrap().seconds > 0);
+    let http = request.http.unwrap();
+    assert_eq!((&*http.id, &*http.path), ("request-1", "/"));
+    assert_eq!((&*http.scheme, &*http.protocol), ("http", "HTTP/1.1"));
     assert_eq!((&*http.method, &*http.host), ("POST", "example.com"));
     assert_eq!((http.size, &*http.body), (-1, "a!b"));
     for (name, value) in [

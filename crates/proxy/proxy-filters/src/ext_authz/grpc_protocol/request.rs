@@ -4,15 +4,14 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use envoy_types::pb::envoy::config::core::v3::socket_address::PortSpecifier;
-use envoy_types::pb::envoy::config::core::v3::{Address, SocketAddress, address};
-use envoy_types::pb::envoy::service::auth::v3::attribute_context::{self, HttpRequest, Peer};
-use envoy_types::pb::envoy::service::auth::v3::{AttributeContext, CheckRequest};
-use envoy_types::pb::google::protobuf::Timestamp;
 use http::{Version, header};
+use prost_types::Timestamp;
 use proxy_config::filter::ext_authz::{ExtAuthz, GrpcProtocol};
 use tls::PeerIdentity;
 
+use super::messages::{
+    self, Address, AttributeContext, CheckRequest, HttpRequest, Peer, SocketAddress,
+};
 use crate::api::request::Request;
 use crate::ext_authz::attributes::Attributes;
 
@@ -34,12 +33,11 @@ pub(super) fn check_request(
             ..peer(SocketAddr::new(client, port))
         }),
         destination: Some(peer(request.local_address())),
-        request: Some(attribute_context::Request {
+        request: Some(messages::Request {
             time: arrival(request),
             http: Some(http_request(attributes, pack_as_bytes)),
         }),
         context_extensions: protocol.context_extensions.clone().into_iter().collect(),
-        ..AttributeContext::default()
     };
     CheckRequest {
         attributes: Some(context),
@@ -54,12 +52,11 @@ fn principal(identity: &PeerIdentity) -> Option<&String> {
 fn peer(address: SocketAddr) -> Peer {
     let socket = SocketAddress {
         address: address.ip().to_canonical().to_string(),
-        port_specifier: Some(PortSpecifier::PortValue(address.port().into())),
-        ..SocketAddress::default()
+        port_value: Some(address.port().into()),
     };
     Peer {
         address: Some(Address {
-            address: Some(address::Address::SocketAddress(socket)),
+            socket_address: Some(socket),
         }),
         ..Peer::default()
     }

@@ -1,14 +1,12 @@
 //! Interprets the `CheckResponse`.
 
-use envoy_types::pb::envoy::config::core::v3::HeaderValueOption;
-use envoy_types::pb::envoy::config::core::v3::header_value_option::HeaderAppendAction;
-use envoy_types::pb::envoy::service::auth::v3::check_response::HttpResponse;
-use envoy_types::pb::envoy::service::auth::v3::{
-    CheckResponse, DeniedHttpResponse, OkHttpResponse,
-};
 use http::{HeaderName, HeaderValue, StatusCode};
 use http_head::HeaderList;
 
+use super::messages::{
+    CheckResponse, DeniedHttpResponse, HeaderAppendAction, HeaderValueOption, HttpResponse,
+    OkHttpResponse,
+};
 use crate::api::reply::Reply;
 use crate::ext_authz::edits::{Action, HeaderEdit};
 use crate::ext_authz::outcome::{Approval, Failure, Outcome, denial};
@@ -22,15 +20,15 @@ pub(super) fn outcome(
 ) -> Result<Outcome, Failure> {
     let is_ok = response.status.is_none_or(|status| status.code == 0);
     let denied = match response.http_response {
-        Some(HttpResponse::ErrorResponse(error)) => {
+        Some(HttpResponse::Failed(error)) => {
             return Err(Failure {
                 reply: Some(reply(error, status_on_error)),
                 ..Failure::unavailable("the service reported an error")
             });
         }
         // Even beside the status OK, which is what a service that forgets the status sends.
-        Some(HttpResponse::DeniedResponse(denied)) => denied,
-        Some(HttpResponse::OkResponse(ok)) if is_ok => return approval(ok).map(Outcome::Allowed),
+        Some(HttpResponse::Denied(denied)) => denied,
+        Some(HttpResponse::Allowed(ok)) if is_ok => return approval(ok).map(Outcome::Allowed),
         None if is_ok => return Ok(Outcome::Allowed(Approval::default())),
         _ => DeniedHttpResponse::default(),
     };
@@ -101,9 +99,8 @@ fn name_and_value(option: &HeaderValueOption) -> (&str, &[u8]) {
 /// `APPEND_IF_EXISTS_OR_ADD`, and Envoy then overwrites in a request but appends in a response.
 fn header_edit(option: &HeaderValueOption, default: Action) -> Result<HeaderEdit, Failure> {
     let invalid = || Failure::invalid("the service set an invalid header");
-    #[expect(deprecated, reason = "most services still use it")]
-    let append = option.append.as_ref().map(|append| append.value);
-    let action = match (append, HeaderAppendAction::try_from(option.append_action)) {
+    let append_action = HeaderAppendAction::try_from(option.append_action);
+    let action = match (option.append, append_action) {
         (Some(true), _) => Action::Append,
         (Some(false), _) | (_, Ok(HeaderAppendAction::OverwriteIfExistsOrAdd)) => Action::Set,
         (_, Ok(HeaderAppendAction::AppendIfExistsOrAdd)) => default,
