@@ -1,6 +1,14 @@
 //! Runs long computations without stalling the other tasks on the thread.
 
+use std::time::Duration;
+
 use tokio::runtime::{Handle, RuntimeFlavor};
+
+/// How long an idle blocking thread waits for a job before it ends and frees its allocator's pages.
+///
+/// Idle threads take jobs in turn. With Tokio's default of 10 s, a few periodic jobs would keep all
+/// the threads of a burst alive.
+pub const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(500);
 
 /// Runs the CPU-bound `work` after moving this thread's other tasks to another thread. Use it for
 /// anything that may take 10 ms or more, which would delay heartbeats.
@@ -17,7 +25,6 @@ pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
-    use std::time::Duration;
 
     use super::*;
 

@@ -32,6 +32,7 @@ impl Executor {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name(name)
+            .thread_keep_alive(crate::THREAD_KEEP_ALIVE)
             .on_thread_start(on_start)
             .enable_all()
             .build()?;
@@ -59,8 +60,12 @@ impl Drop for Executor {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
+    use std::cell::OnceCell;
+    use std::sync::{Arc, Barrier, mpsc};
     use std::time::Duration;
+
+    use tokio::task::spawn_blocking;
+    use tokio::time::{interval, timeout};
 
     use super::*;
 
@@ -72,5 +77,26 @@ mod tests {
         let blocked = executor.enter(|| tokio::spawn(block));
         tokio::spawn(async move { release.send(7) });
         assert_eq!(blocked.await.unwrap(), Ok(7));
+    }
+
+    #[tokio::test]
+    async fn periodic_jobs_do_not_keep_the_threads_of_a_burst_alive() {
+        const THREADS: usize = 8;
+        thread_local!(static HELD: OnceCell<Arc<Barrier>> = const { OnceCell::new() });
+        let executor = Executor::start("test").unwrap();
+        let burst = Arc::new(Barrier::new(THREADS));
+        for _ in 0..THREADS {
+            let burst = burst.clone();
+            let job = move || HELD.with(|held| held.get_or_init(|| burst).wait());
+            executor.enter(|| spawn_blocking(job));
+        }
+        let mut period = interval(crate::THREAD_KEEP_ALIVE);
+        let retired = async {
+            while Arc::strong_count(&burst) > THREADS / 2 {
+                period.tick().await;
+                executor.enter(|| spawn_blocking(|| ())).await.unwrap();
+            }
+        };
+        timeout(Duration::from_secs(30), retired).await.unwrap();
     }
 }

@@ -12,7 +12,7 @@ pub mod supervisor;
 mod tasks;
 
 pub use backoff::Backoff;
-pub use blocking::block_in_place;
+pub use blocking::{THREAD_KEEP_ALIVE, block_in_place};
 pub use executor::Executor;
 pub use priority::{lower_thread_priority, run_low_priority};
 pub use shutdown::{

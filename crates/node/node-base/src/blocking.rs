@@ -28,7 +28,10 @@ pub async fn run_detached<T: Send + 'static>(
     static QUEUES: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>> =
         Mutex::new(BTreeMap::new());
     static POOL: LazyLock<Runtime> = LazyLock::new(|| {
-        let pool = Builder::new_current_thread().thread_name("paths").build();
+        let pool = Builder::new_current_thread()
+            .thread_name("paths")
+            .thread_keep_alive(lifecycle::THREAD_KEEP_ALIVE)
+            .build();
         pool.expect("a runtime without drivers needs no resources")
     });
     let queue = Arc::clone(QUEUES.lock().entry(subject.to_owned()).or_default());

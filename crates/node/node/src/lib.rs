@@ -74,6 +74,7 @@ fn control_runtime(threads: usize) -> std::io::Result<Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name("control")
+        .thread_keep_alive(lifecycle::THREAD_KEEP_ALIVE)
         .enable_all()
         .build()
 }

@@ -97,7 +97,9 @@ fn spawn(task: ExportTask) -> io::Result<oneshot::Receiver<()>> {
     let (running, finished) = oneshot::channel();
     let thread = thread::Builder::new().name("trace-export".into());
     thread.spawn(move || {
-        match Builder::new_current_thread().enable_all().build() {
+        let mut builder = Builder::new_current_thread();
+        builder.thread_keep_alive(lifecycle::THREAD_KEEP_ALIVE);
+        match builder.enable_all().build() {
             Ok(runtime) => {
                 runtime.block_on(task.run());
                 // Do not wait for a DNS lookup that hangs.

@@ -17,6 +17,7 @@ static POOL: LazyLock<Runtime> = LazyLock::new(|| {
     let mut builder = Builder::new_current_thread();
     builder
         .max_blocking_threads(THREADS_MAX)
+        .thread_keep_alive(lifecycle::THREAD_KEEP_ALIVE)
         .thread_name("files");
     builder
         .build()

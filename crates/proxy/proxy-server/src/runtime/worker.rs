@@ -54,6 +54,7 @@ impl WorkerThread {
             let heartbeat = Arc::clone(&self.heartbeat);
             heartbeat.count_panics();
             let mut builder = Builder::new_current_thread();
+            builder.thread_keep_alive(lifecycle::THREAD_KEEP_ALIVE);
             match builder.enable_all().build_local(LocalOptions::default()) {
                 Ok(runtime) => {
                     let _ = started_sender.send(Ok(runtime.metrics()));
