@@ -6,11 +6,13 @@
 pub(crate) mod client_session;
 pub(crate) mod http2;
 pub(crate) mod service_link;
+mod sweep_trigger;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use proxy_balance::Ewma;
@@ -20,6 +22,7 @@ use tokio::time::Instant;
 use self::client_session::Owner;
 use self::http2::Http2Pool;
 use self::service_link::{CallerIdentity, ServiceLink};
+use self::sweep_trigger::SweepTrigger;
 use super::attempts::EndpointAttempts;
 use super::connect_backoff::{ConnectBackoff, ConnectBackoffs};
 use super::contact::Contact;
@@ -60,6 +63,7 @@ pub(crate) struct Endpoint {
     pub(super) eligible_since: Cell<Option<Instant>>,
     /// Oldest first.
     idle: RefCell<Vec<Idle>>,
+    sweep_trigger: SweepTrigger,
     /// Its HTTP/2 connections.
     pub(super) http2: Http2Pool,
     /// With `http: auto`, whether the last handshake negotiated HTTP/1.1.
@@ -82,17 +86,30 @@ struct Idle {
 }
 
 impl Idle {
+    #[inline(always)]
+    fn idle_deadline(&self, idle_timeout: Duration) -> Option<Instant> {
+        let idle_timeout = match self.connection.proxied_client {
+            None => idle_timeout,
+            Some(_) => idle_timeout.min(PROXY_PROTOCOL_IDLE_TIMEOUT),
+        };
+        self.since.checked_add(idle_timeout)
+    }
+
+    /// The earliest time at which [`Self::is_usable`] can turn false without input.
+    fn next_sweep(&self, now: Instant, idle_timeout: Duration) -> Option<Instant> {
+        let connection = &self.connection;
+        if connection.owner.is_some() {
+            return Some(now);
+        }
+        let end = earlier(connection.reusable_until, connection.lifetime.until);
+        earlier(end, self.idle_deadline(idle_timeout))
+    }
+
     /// Whether it can take another request under `idle_timeout`.
     #[inline(always)]
     fn is_usable(&self, now: Instant, idle_timeout: Duration) -> bool {
         let connection = &self.connection;
-        let idle_timeout = match connection.proxied_client {
-            None => idle_timeout,
-            Some(_) => idle_timeout.min(PROXY_PROTOCOL_IDLE_TIMEOUT),
-        };
-        self.since
-            .checked_add(idle_timeout)
-            .is_none_or(|end| now < end)
+        self.idle_deadline(idle_timeout).is_none_or(|end| now < end)
             && connection.reusable_until.is_none_or(|until| now < until)
             && !connection.lifetime.is_expired_at(now)
             && !connection.is_orphan()
@@ -290,6 +307,7 @@ impl Endpoint {
             last_stalled: Cell::new(None),
             eligible_since: Cell::new(None),
             idle: RefCell::new(Vec::new()),
+            sweep_trigger: SweepTrigger::default(),
             http2: Http2Pool::default(),
             speaks_http1: Cell::new(false),
             last_sni: RefCell::default(),
@@ -384,16 +402,28 @@ impl Endpoint {
                 connection,
                 since: now,
             });
+            self.sweep_trigger.fire();
         } else {
             connection.close();
         }
     }
 
     /// Closes the idle connections that have exceeded `idle_timeout` or their lifetime, or that the
-    /// endpoint has closed.
-    pub(super) fn sweep(&self, now: Instant, idle_timeout: Duration) {
+    /// endpoint has closed. Returns when the next sweep is due, unless `waker` asks for one before.
+    pub(super) fn sweep(
+        &self,
+        now: Instant,
+        idle_timeout: Duration,
+        waker: &Waker,
+    ) -> Option<Instant> {
         self.retain_idle(|idle| idle.is_usable(now, idle_timeout));
-        self.http2.sweep(now, idle_timeout);
+        self.sweep_trigger.arm(waker);
+        let mut next = self.http2.sweep(now, idle_timeout, waker);
+        for idle in self.idle.borrow().iter() {
+            idle.connection.reader.wake_on_input(waker);
+            next = earlier(next, idle.next_sweep(now, idle_timeout));
+        }
+        next
     }
 
     /// Closes the idle private connections of clients that have disconnected.

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use proxy_config::compiled::Limits;
 use tls::ClientContext;
@@ -94,6 +95,8 @@ pub(crate) struct ClusterShared {
     upgraded: AtomicU32,
     pending: AtomicU32,
     starving: AtomicU32,
+    /// By worker index. They request a sweep when a request begins to starve.
+    pub(super) sweep_wakers: Box<[AtomicWaker]>,
     retries: AtomicU32,
     requests: AtomicU32,
     tunnels: AtomicU32,
@@ -137,6 +140,7 @@ impl ClusterShared {
             upgraded: AtomicU32::new(0),
             pending: AtomicU32::new(0),
             starving: AtomicU32::new(0),
+            sweep_wakers: (0..workers).map(|_| AtomicWaker::new()).collect(),
             retries: AtomicU32::new(0),
             requests: AtomicU32::new(0),
             tunnels: AtomicU32::new(0),
@@ -226,7 +230,9 @@ impl ClusterShared {
 
     /// Counts a request that is waiting at the connection limit.
     pub(crate) fn starve(self: &Arc<Self>) -> Option<Permit> {
-        self.acquire(Resource::Starving, u32::MAX)
+        let permit = self.acquire(Resource::Starving, u32::MAX);
+        self.sweep_wakers.iter().for_each(AtomicWaker::wake);
+        permit
     }
 
     /// The number of requests on this node that are waiting at the connection limit.

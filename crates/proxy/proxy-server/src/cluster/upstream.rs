@@ -17,6 +17,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Waker;
 
 use proxy_balance::{Balancer, EndpointGroups, Ewma};
 use proxy_config::compiled::{Cluster, UpstreamHttp};
@@ -28,6 +29,7 @@ use crate::cluster::endpoint_set::EndpointSet;
 use crate::cluster::outlier::counters::OutlierCounters;
 use crate::cluster::pool::{Connection, Endpoint};
 use crate::cluster::shared::{ClusterShared, Permit};
+use crate::net::timer::earlier;
 use crate::stats::counters::ClusterCounters;
 
 /// The cluster's limit of in-flight requests or tunnels has been reached.
@@ -249,16 +251,29 @@ impl Upstream {
 
     /// Closes idle connections that have expired or were closed by the endpoint. Closes all idle
     /// ones if another worker is waiting at the connection limit.
-    pub(crate) fn sweep(&self, now: Instant) {
-        let starved_elsewhere = self.shared.starving() > self.waiting.get();
+    ///
+    /// Returns when the next sweep is due, unless `waker` asks for one before or
+    /// [`Self::dialer_version`] changes.
+    pub(crate) fn sweep(&self, now: Instant, waker: &Waker) -> Option<Instant> {
+        // First, so that a request that begins to starve now is not missed.
+        self.shared.sweep_wakers[self.worker].register(waker);
+        let starving = self.shared.starving();
+        let starved_elsewhere = starving > self.waiting.get();
+        let mut next = (starving > 0).then_some(now);
         for endpoint in &self.endpoints {
             endpoint.review_access(&self.shared.dialer);
             if starved_elsewhere {
                 endpoint.clear();
             } else {
-                endpoint.sweep(now, self.cluster.idle_timeout);
+                next = earlier(next, endpoint.sweep(now, self.cluster.idle_timeout, waker));
             }
         }
+        next
+    }
+
+    /// Changes when endpoints may have to be dialled differently. It is the same for all clusters.
+    pub(crate) fn dialer_version(&self) -> u64 {
+        self.shared.dialer.version()
     }
 }
 

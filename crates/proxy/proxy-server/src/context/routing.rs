@@ -13,7 +13,7 @@ use proxy_config::compiled::{Cluster, CompiledConfig};
 use tokio::time::Instant;
 
 use crate::by_address::ByAddress;
-use crate::cluster::{ConnectionMonitor, EndpointSet, SharedClusters, Upstream};
+use crate::cluster::{ConnectionMonitor, EndpointSet, PoolSweeps, SharedClusters, Upstream};
 use crate::context::active_listener::ActiveListener;
 use crate::context::own_listeners::{OwnEndpoints, OwnListeners};
 use crate::net::bind::{BindAddress, Transport};
@@ -50,12 +50,15 @@ pub(crate) struct Routing {
 }
 
 /// The upstreams of the latest config that this worker has used.
-#[derive(Debug, Default, Clone)]
+#[derive(Debug, Default)]
 struct Upstreams {
     config: Arc<CompiledConfig>,
     by_key: HashMap<Arc<str>, Rc<Upstream>>,
     /// Keyed by the address of the compiled cluster, which the upstream keeps alive.
     by_pointer: ByAddress<Rc<Upstream>>,
+    sweeps: PoolSweeps,
+    /// As of the last sweep.
+    dialer_version: Option<u64>,
 }
 
 /// The drain deadline of each cluster, by key. It is unset while the cluster is in the config.
@@ -79,10 +82,13 @@ impl DrainDeadlines {
     }
 
     /// Removes the deadlines that no upstream holds and that are unset or have passed.
-    fn sweep(&self, now: Instant) {
+    /// Each of the `used` clusters holds one.
+    fn sweep(&self, now: Instant, used: usize) {
         let mut deadlines = self.0.borrow_mut();
-        deadlines
-            .retain(|_, end| Rc::strong_count(end) > 1 || end.get().is_some_and(|at| now < at));
+        if deadlines.len() > used {
+            deadlines
+                .retain(|_, end| Rc::strong_count(end) > 1 || end.get().is_some_and(|at| now < at));
+        }
     }
 }
 
@@ -90,6 +96,7 @@ impl Upstreams {
     fn put(&mut self, upstream: Upstream) -> Rc<Upstream> {
         let upstream = Rc::new(upstream);
         let (key, pointer) = (upstream.cluster.key.clone(), address(&upstream.configured));
+        self.sweeps.request(key.clone());
         if let Some(before) = self.by_key.insert(key, upstream.clone()) {
             self.by_pointer.remove(&address(&before.configured));
             upstream.take_over_from(&before);
@@ -102,6 +109,8 @@ impl Upstreams {
         if let Some(removed) = self.by_key.remove(key) {
             self.by_pointer.remove(&address(&removed.configured));
             removed.retire();
+            // That takes it off the schedule.
+            self.sweeps.request(removed.cluster.key.clone());
         }
     }
 
@@ -111,6 +120,16 @@ impl Upstreams {
         if let Some(next) = next {
             self.put(next);
         }
+    }
+
+    fn sweep(&mut self, now: Instant) {
+        let version = self.by_key.values().next().map(|it| it.dialer_version());
+        if std::mem::replace(&mut self.dialer_version, version) != version {
+            let keys = self.by_key.keys().cloned();
+            keys.for_each(|key| self.sweeps.request(key));
+        }
+        self.sweeps
+            .run(now, |key, waker| self.by_key.get(key)?.sweep(now, waker));
     }
 }
 
@@ -173,7 +192,13 @@ impl Routing {
             let endpoints = replaced.or_else(|| shared.endpoint_set.newest())?;
             Some((key.clone(), endpoints))
         });
-        let used = self.upstreams.borrow().clone();
+        let used = self.upstreams.borrow();
+        let used = Upstreams {
+            config: used.config.clone(),
+            by_key: used.by_key.clone(),
+            by_pointer: used.by_pointer.clone(),
+            ..Upstreams::default()
+        };
         Self {
             config: self.config.clone(),
             clusters: self.clusters.clone(),
@@ -267,10 +292,9 @@ impl Routing {
 
     /// Closes expired idle connections, and forgets finished drains.
     pub(crate) fn sweep(&self, now: Instant) {
-        for upstream in self.upstreams.borrow().by_key.values() {
-            upstream.sweep(now);
-        }
-        self.drain_deadlines.sweep(now);
+        let mut used = self.upstreams.borrow_mut();
+        used.sweep(now);
+        self.drain_deadlines.sweep(now, used.by_key.len());
         self.own_listeners.sweep(now);
     }
 }

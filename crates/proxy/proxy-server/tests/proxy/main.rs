@@ -10,6 +10,7 @@ mod client_policy;
 mod connection_close;
 mod connection_limits;
 mod connection_pool;
+mod connection_sweeps;
 mod databases;
 mod decision;
 mod defaults;

@@ -1,10 +1,10 @@
-//! When each cluster with outlier detection is next swept, so that a wake-up visits only those due.
+//! When each cluster is next swept, so that a wake-up visits only those due.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The next outlier sweep of each cluster, by cluster key.
+/// The next sweep of each cluster, by cluster key.
 #[derive(Debug, Default)]
 pub(crate) struct SweepSchedule {
     times: BTreeMap<Arc<str>, Instant>,

@@ -4,6 +4,7 @@ mod driver;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::task::Waker;
 use std::time::Duration;
 
 use http2_proto::Client;
@@ -16,8 +17,10 @@ use self::driver::Driver;
 use crate::cluster::contact::Contact;
 use crate::cluster::pool::client_session::Owner;
 use crate::cluster::pool::service_link::ServiceLink;
+use crate::cluster::pool::sweep_trigger::SweepTrigger;
 use crate::cluster::pool::{Connection, ConnectionScope, Lifetime};
 use crate::net::io::reunite;
+use crate::net::timer::earlier;
 use crate::net::turn;
 use crate::protocol::http2::{ResponseLimits, StreamOpener, Transport, settings};
 
@@ -32,6 +35,7 @@ pub(crate) struct Http2Pool {
     pending: RefCell<Vec<Rc<PendingConnections>>>,
     /// Notified when a stream ends, or a connection is established or fails.
     pub(crate) changed: Rc<Notify>,
+    sweep_trigger: Rc<SweepTrigger>,
 }
 
 /// The connections being established for one SNI, owner and caller. Other requests do not wait for
@@ -121,6 +125,16 @@ impl Http2Connection {
         };
         self.streams.get() < self.client.stream_limit().unwrap_or(1).min(own_limit)
             && !self.contact.is_stalled()
+    }
+
+    /// The earliest time at which a sweep can remove it, unless its driver runs before.
+    fn next_sweep(&self, now: Instant, idle_timeout: Duration) -> Option<Instant> {
+        // Nothing reports that the last stream has ended, the owner is gone or the link is outdated.
+        if self.streams.get() > 0 || self.owner.is_some() || self.link.is_some() {
+            return Some(now);
+        }
+        let idle_deadline = self.idle_since.get().checked_add(idle_timeout);
+        earlier(idle_deadline, self.lifetime.get().until)
     }
 
     fn awaits_settings(&self) -> bool {
@@ -240,6 +254,7 @@ impl Http2Pool {
             link: link.clone(),
             changed: self.changed.clone(),
             settings_received: settings_received.clone(),
+            sweep_trigger: self.sweep_trigger.clone(),
             _permit,
             _active,
         };
@@ -359,15 +374,24 @@ impl Http2Pool {
     }
 
     /// Removes the connections that are closed, expired, orphaned, or idle for longer than
-    /// `idle_timeout`.
-    pub(crate) fn sweep(&self, now: Instant, idle_timeout: Duration) {
+    /// `idle_timeout`. Returns when the next sweep is due, unless `waker` asks for one before.
+    pub(crate) fn sweep(
+        &self,
+        now: Instant,
+        idle_timeout: Duration,
+        waker: &Waker,
+    ) -> Option<Instant> {
         let should_keep = |open: &Rc<Http2Connection>| {
             let is_expired = open.streams.get() == 0 && now - open.idle_since.get() >= idle_timeout;
             let is_orphan = open.owner.as_ref().is_some_and(Owner::is_gone);
             let is_spent = open.is_outdated() || open.lifetime.get().is_expired_at(now);
             !is_expired && !is_orphan && !is_spent && open.client.is_usable()
         };
-        self.open.borrow_mut().retain(should_keep);
+        let mut open = self.open.borrow_mut();
+        open.retain(should_keep);
+        self.sweep_trigger.arm(waker);
+        let next_sweep = |open: &Rc<Http2Connection>| open.next_sweep(now, idle_timeout);
+        open.iter().filter_map(next_sweep).min()
     }
 
     /// Removes all connections. Their in-flight streams finish normally.

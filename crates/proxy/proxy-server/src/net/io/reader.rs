@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::{io, mem};
 
 use bytes::BytesMut;
@@ -103,6 +103,16 @@ impl Reader {
             Transport::Tls(tls) => tls.is_quiet(),
         };
         is_quiet && self.buffer.is_empty() && self.socket.inbox.borrow().is_none()
+    }
+
+    /// Wakes `waker` when an idle connection receives something or closes, unless it is read before.
+    pub(crate) fn wake_on_input(&self, waker: &Waker) {
+        // The socket has one waker, so the next read must register its own again.
+        self.socket.wanted.set(None);
+        let cx = &mut Context::from_waker(waker);
+        if self.socket.tcp().poll_read_ready(cx).is_ready() {
+            waker.wake_by_ref();
+        }
     }
 
     /// The protocol negotiated by ALPN, if any.

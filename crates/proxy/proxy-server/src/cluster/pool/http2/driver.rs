@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use crate::cluster::contact::Contact;
 use crate::cluster::pool::OpenConnection;
 use crate::cluster::pool::service_link::ServiceLink;
+use crate::cluster::pool::sweep_trigger::SweepTrigger;
 use crate::cluster::shared::Permit;
 use crate::protocol::http2::Transport;
 use crate::protocol::http2::keepalive::ping_timeout;
@@ -32,6 +33,8 @@ pub(super) struct Driver {
     pub(super) changed: Rc<Notify>,
     /// Wakes the requests that are waiting for this connection's SETTINGS.
     pub(super) settings_received: Rc<Notify>,
+    /// Fired on every poll, since any frame can make the connection unusable.
+    pub(super) sweep_trigger: Rc<SweepTrigger>,
     /// Counts the connection for the node and for this worker until it is closed.
     pub(super) _permit: Permit,
     pub(super) _active: OpenConnection,
@@ -55,6 +58,7 @@ impl Driver {
             self.settings_received.notify_waiters();
         };
         let closed = poll_fn(|cx| {
+            self.sweep_trigger.fire();
             let transport = &mut *transport.borrow_mut();
             let stream_limit = transport.connection.stream_limit();
             transport.read(cx);
