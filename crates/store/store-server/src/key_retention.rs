@@ -8,7 +8,8 @@ use bytes::Bytes;
 use lifecycle::Shutdown;
 use model::ConfigRevision;
 use store_mvcc::{
-    Command, HistoryScope, Image, KeyPolicy, KeysOp, Proposal, Shrinking, TxnOp, printable,
+    Command, HistoryScope, Image, KeyHistory, KeyPolicy, KeysOp, Proposal, Shrinking, TxnOp,
+    printable,
 };
 use store_raft::{Role, Store};
 use tokio::sync::broadcast;
@@ -19,7 +20,7 @@ use crate::write::key_policies::KeyPolicies;
 use crate::write::quota::current_bytes;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Finding the expired versions takes a scan of the history.
+/// Finding the expired versions takes a scan of their scope.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a history outlasts its policy, which a prune or a rollback may delete by mistake.
 const GRACE_PERIOD: Duration = Duration::from_secs(24 * 3600);
@@ -40,6 +41,7 @@ pub(crate) async fn run(
     mut shutdown: Shutdown,
 ) {
     let (mut last_expiry, mut reported) = (Instant::now(), Reported::default());
+    let mut oldest = OldestChanges::default();
     loop {
         tokio::select! {
             biased;
@@ -53,7 +55,7 @@ pub(crate) async fn run(
         }
         if last_expiry.elapsed() >= EXPIRY_INTERVAL {
             last_expiry = Instant::now();
-            expire(&store, policies.clone()).await;
+            oldest = expire(&store, policies.clone(), oldest).await;
         }
         while let Some(excess) = store.check_image(|image| Excess::of(image, quota))
             && let Some(step) = shrink(&store, excess.target).await
@@ -118,25 +120,84 @@ async fn shrink(store: &Store, target: u64) -> Option<Shrinking> {
     commit(store, step.op.clone(), guard).await.then_some(step)
 }
 
-/// Drops the versions that are too old, and the scopes of deleted policies.
-async fn expire(store: &Store, policies: Arc<KeyPolicies>) {
-    let (image, now_ms) = (store.image(), host::wall_clock_ms());
-    let guard = image.config_revision();
-    let ops = host::spawn_blocking(move || {
-        let scopes = image.key_history().scopes().iter();
-        Vec::from_iter(scopes.filter_map(|scope| expiry(&image, &policies, scope, now_ms)))
-    });
-    for op in ops.await.unwrap_or_default() {
-        if !commit(store, op, guard).await {
-            return;
+/// For each scope, a time before which none of its versions was replaced. The scope is not scanned
+/// until that is `max_age` ago.
+#[derive(Default)]
+struct OldestChanges {
+    term: u64,
+    /// By prefix. 0 if unknown.
+    times_ms: BTreeMap<Bytes, u64>,
+}
+
+impl OldestChanges {
+    /// Accounts for all that has happened since the last call.
+    fn update(&mut self, term: u64, scopes: &[HistoryScope], now_ms: u64) {
+        let prefixes = || scopes.iter().map(|scope| &scope.prefix);
+        // Another leader has another clock, and a scope that ends leaves its keys to the outer one.
+        if self.term != term || !self.times_ms.keys().eq(prefixes()) {
+            self.term = term;
+            self.times_ms = prefixes().map(|prefix| (prefix.clone(), 0)).collect();
+        }
+        for time_ms in self.times_ms.values_mut() {
+            *time_ms = unseen_since(now_ms).min(*time_ms);
         }
     }
+
+    /// [`KeyHistory::plan_expiry`], without the scan if nothing can have been replaced by `cutoff_ms`.
+    fn plan_expiry(
+        &mut self,
+        history: &KeyHistory,
+        scope: &HistoryScope,
+        cutoff_ms: u64,
+        now_ms: u64,
+    ) -> Option<KeysOp> {
+        let oldest_ms = self.times_ms.get_mut(&scope.prefix)?;
+        if *oldest_ms > cutoff_ms {
+            return None;
+        }
+        let op = history.plan_expiry(scope, cutoff_ms);
+        if op.is_none() {
+            let times = history.replaced_at(scope).map(|moment| moment.time_ms);
+            *oldest_ms = times.fold(unseen_since(now_ms), u64::min);
+        }
+        op
+    }
+}
+
+/// The earliest time of a change that is in flight, or that was made after the last check although the
+/// clock has been set back. Checks are a little more than one interval apart.
+fn unseen_since(now_ms: u64) -> u64 {
+    now_ms.saturating_sub(2 * EXPIRY_INTERVAL.as_secs() * 1000)
+}
+
+/// Drops the versions that are too old, and the scopes of deleted policies.
+async fn expire(
+    store: &Store,
+    policies: Arc<KeyPolicies>,
+    mut oldest: OldestChanges,
+) -> OldestChanges {
+    let (term, image, now_ms) = (store.status().term, store.image(), host::wall_clock_ms());
+    let guard = image.config_revision();
+    let planned = host::spawn_blocking(move || {
+        let scopes = image.key_history().scopes();
+        oldest.update(term, scopes, now_ms);
+        let plan = |scope| expiry(&image, &policies, scope, &mut oldest, now_ms);
+        (Vec::from_iter(scopes.iter().filter_map(plan)), oldest)
+    });
+    let (ops, oldest) = planned.await.unwrap_or_default();
+    for op in ops {
+        if !commit(store, op, guard).await {
+            break;
+        }
+    }
+    oldest
 }
 
 fn expiry(
     image: &Image,
     policies: &KeyPolicies,
     scope: &HistoryScope,
+    oldest: &mut OldestChanges,
     now_ms: u64,
 ) -> Option<KeysOp> {
     let ago = |age: Duration| now_ms.checked_sub(age.as_millis().try_into().ok()?);
@@ -146,7 +207,8 @@ fn expiry(
     let history = image.key_history();
     history.plan_drop(scope).or_else(|| {
         let policy = KeyPolicy::for_history(image.key_policies(), &scope.prefix)?;
-        history.plan_expiry(scope, ago(policies.rules(image, policy).max_age?)?)
+        let cutoff_ms = ago(policies.rules(image, policy).max_age?)?;
+        oldest.plan_expiry(history, scope, cutoff_ms, now_ms)
     })
 }
 
@@ -163,7 +225,79 @@ async fn commit(store: &Store, op: KeysOp, guard: ConfigRevision) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use model::KEY_POLICY_PREFIX;
+    use store_mvcc::{Machine, PutOp, SetVersionOp};
+
     use super::*;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    /// A history with these policies, in which `a/key` was replaced at this hour.
+    fn history(prefixes: &[&str], hour: u64) -> KeyHistory {
+        let mut machine = Machine::new();
+        machine.set_time(hour * HOUR_MS);
+        let mut apply = |command| {
+            let proposal = Proposal {
+                config_guard: Some(machine.image().config_revision()),
+                ..Proposal::internal(command)
+            };
+            machine.apply(&proposal).result.unwrap();
+        };
+        apply(Command::SetClusterVersion(SetVersionOp {
+            version: KeysOp::SINCE,
+            downgrade: false,
+        }));
+        for (index, prefix) in prefixes.iter().enumerate() {
+            let policy = format!(r#"{{"prefix":"{prefix}","history":{{"versions":5}}}}"#);
+            let key = format!("{KEY_POLICY_PREFIX}p{index}");
+            apply(Command::Put(PutOp::new(key, policy)));
+        }
+        apply(Command::Put(PutOp::new("a/key", "1")));
+        machine.image().key_history().clone()
+    }
+
+    /// Whether a check at this hour expires anything in the first scope.
+    fn expires(
+        oldest: &mut OldestChanges,
+        term: u64,
+        history: &KeyHistory,
+        hour: u64,
+        max_age_hours: u64,
+    ) -> bool {
+        let (now_ms, scopes) = (hour * HOUR_MS, history.scopes());
+        oldest.update(term, scopes, now_ms);
+        let cutoff_ms = now_ms - max_age_hours * HOUR_MS;
+        let op = oldest.plan_expiry(history, &scopes[0], cutoff_ms, now_ms);
+        op.is_some()
+    }
+
+    #[test]
+    fn a_scope_is_scanned_again_only_when_its_oldest_change_is_due() {
+        let (oldest, recent) = (&mut OldestChanges::default(), history(&["a/"], 100));
+        assert!(!expires(oldest, 1, &recent, 101, 10));
+        // Only a scan would find this change.
+        assert!(!expires(oldest, 1, &history(&["a/"], 1), 109, 10));
+        assert!(expires(oldest, 1, &recent, 109, 9), "a shorter max_age");
+        // The first proposal may have failed.
+        for _ in 0..2 {
+            assert!(expires(oldest, 1, &recent, 110, 10));
+        }
+    }
+
+    #[test]
+    fn a_new_term_the_end_of_an_inner_scope_or_an_earlier_clock_causes_a_scan() {
+        let (old, recent) = (history(&["a/"], 50), history(&["a/"], 100));
+        let oldest = &mut OldestChanges::default();
+        assert!(!expires(oldest, 1, &recent, 101, 10));
+        assert!(expires(oldest, 2, &old, 101, 10));
+
+        assert!(!expires(oldest, 3, &history(&["a/", "a/k"], 50), 101, 10));
+        assert!(expires(oldest, 3, &old, 101, 10));
+
+        assert!(!expires(oldest, 4, &recent, 101, 10));
+        assert!(!expires(oldest, 4, &old, 50, 10));
+        assert!(expires(oldest, 4, &old, 60, 10));
+    }
 
     #[test]
     fn a_loss_is_reported_once_in_an_interval_and_hides_no_other_policy() {

@@ -16,12 +16,15 @@ use crate::key_range::KeyRange;
 pub(super) const SPLITS_MAX: usize = 32;
 
 impl KeyHistory {
+    /// The moments at which the versions of a scope were replaced, in no particular order.
+    pub fn replaced_at(&self, scope: &HistoryScope) -> impl Iterator<Item = Moment> {
+        let lists = self.in_scope(&scope.prefix);
+        lists.flat_map(|(_, versions)| versions.iter().skip(1).map(|it| it.since))
+    }
+
     /// Plans to drop the versions of a scope that were replaced by `time_ms`, if there are any.
     pub fn plan_expiry(&self, scope: &HistoryScope, time_ms: u64) -> Option<KeysOp> {
-        let moments = || {
-            let lists = self.in_scope(&scope.prefix);
-            lists.flat_map(|(_, versions)| versions.iter().skip(1).map(|it| it.since))
-        };
+        let moments = || self.replaced_at(scope);
         // One leader's slow clock must not expire the changes before its own.
         let first_kept = moments().filter(|it| it.time_ms > time_ms).min();
         let through = moments()

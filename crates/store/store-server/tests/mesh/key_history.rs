@@ -182,6 +182,25 @@ fn a_value_expires_max_age_after_it_was_replaced() {
 }
 
 #[test]
+fn a_shorter_max_age_applies_at_the_next_check() {
+    store_sim::test(async {
+        let mesh = Mesh::form(1).await;
+        let session = Session::anonymous(mesh.node(0));
+        let policy = |max_age: u64| json!({ "prefix": "shop/", "history": { "max_age": max_age } });
+        session.set_policy(policy(86_400)).await;
+        session.put("shop/db", "1").await;
+        session.put("shop/db", "2").await;
+        session.compact().await;
+        sleep(Duration::from_secs(150)).await;
+        assert_eq!(session.values("shop/db").await, ["2", "1"]);
+
+        session.set_policy(policy(140)).await;
+        sleep(Duration::from_secs(61)).await;
+        assert_eq!(session.values("shop/db").await, ["2"]);
+    });
+}
+
+#[test]
 fn the_history_of_a_deleted_policy_continues_until_a_downgrade() {
     store_sim::test(async {
         // The only version whose predecessor has no key history.
