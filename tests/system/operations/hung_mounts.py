@@ -143,8 +143,9 @@ class Server(LoopbackNode):
 def threads_in_mounts(pid: int) -> Iterator[Path]:
     for thread in Path(f"/proc/{pid}/task").iterdir():
         with contextlib.suppress(OSError):
-            # A second call for the same name waits for the lookup of the first.
-            if re.search("fuse|lookup|path_openat", (thread / "stack").read_text()):
+            # A second call for the same name waits for the lookup of the first. If it is a mkdir, it waits for the
+            # directory's lock in filename_create, before any lookup of its own.
+            if re.search("fuse|lookup|path_openat|filename_create", (thread / "stack").read_text()):
                 yield thread
 
 
