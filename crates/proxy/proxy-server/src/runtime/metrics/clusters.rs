@@ -1,5 +1,8 @@
 //! Per-cluster metrics, named after Envoy's: the workers' counters and the endpoint counts.
+//!
+//! A cluster's gauges are always exported. Its counters all appear with its first use.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use prometheus_client::encoding::DescriptorEncoder;
@@ -118,12 +121,25 @@ const CLUSTER_GAUGES: &[Definition<ClusterCounters>] = &[
     ),
 ];
 
+/// Whether any counter is above zero. They only rise, so a used cluster stays used.
+fn is_used(worker: &ClusterCounters) -> bool {
+    let counters = CLUSTER_COUNTERS.iter().map(|(.., counter)| counter(worker));
+    let mut counters = counters
+        .chain(&worker.responses)
+        .chain(&worker.time.buckets);
+    counters.any(|counter| counter.read() > 0)
+}
+
 /// Encodes the metrics of all clusters.
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
-    let each = || {
+    let all = || {
         let clusters = sources.clusters.iter();
         clusters.map(|(key, shared)| (&**key, &*shared.workers))
     };
+    let used: BTreeMap<_, _> = all()
+        .filter(|(_, workers)| workers.iter().any(is_used))
+        .collect();
+    let each = || used.iter().map(|(key, workers)| (*key, *workers));
     encode_each(
         encoder,
         CLUSTER_COUNTERS,
@@ -131,13 +147,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSource
         "cluster",
         each(),
     )?;
-    encode_each(
-        encoder,
-        CLUSTER_GAUGES,
-        MetricType::Gauge,
-        "cluster",
-        each(),
-    )?;
+    encode_each(encoder, CLUSTER_GAUGES, MetricType::Gauge, "cluster", all())?;
     let mut metric = encoder.encode_descriptor(
         "cluster_upstream_rq_xx",
         "Upstream responses by status class",
@@ -161,6 +171,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSource
     for (cluster, workers) in each() {
         encode_histogram(&mut metric, [("cluster", cluster)], workers, |c| &c.time)?;
     }
+    outlier::encode(encoder, sources, |key| used.contains_key(key))?;
     encode_node_gauges(encoder, sources)
 }
 
@@ -177,7 +188,6 @@ fn encode_node_gauges(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSourc
         let [_, waiting, _] = shared.in_use();
         encode_gauge(&mut metric, &[("cluster", &**key)], u64::from(waiting))?;
     }
-    outlier::encode(encoder, sources)?;
     for (name, help, healthy_only) in [
         (
             "cluster_membership_endpoints",

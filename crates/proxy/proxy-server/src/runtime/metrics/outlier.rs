@@ -10,14 +10,18 @@ use super::{Labels, MetricSources, encode_counter, encode_gauge};
 use crate::cluster::Ejections;
 
 /// Encodes the metrics of the clusters that have outlier detection enabled.
-pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
+pub(super) fn encode(
+    encoder: &mut DescriptorEncoder<'_>,
+    sources: &MetricSources,
+    is_used: impl Fn(&str) -> bool,
+) -> fmt::Result {
     let detecting = sources.config.clusters.values();
     let detecting = detecting.filter(|cluster| cluster.outlier.is_some());
     let snapshots = detecting.filter_map(|cluster| {
         let shared = sources.clusters.get(&cluster.key)?;
         Some((&*cluster.key, shared.ejections.read()))
     });
-    let snapshots: Vec<(&str, Ejections)> = snapshots.collect();
+    let mut snapshots: Vec<(&str, Ejections)> = snapshots.collect();
     let help = "Endpoints that are currently ejected";
     let name = "cluster_outlier_detection_ejections_active";
     let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
@@ -28,6 +32,9 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSource
             ejections.active.len() as u64,
         )?;
     }
+    snapshots.retain(|(key, ejections)| {
+        is_used(key) || ejections.overflows > 0 || ejections.enforced.iter().any(|it| *it > 0)
+    });
     let help = "Ejections, by detection type";
     let name = "cluster_outlier_detection_ejections_enforced";
     let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
