@@ -367,7 +367,7 @@ fn agents_wait_for_their_stage_and_an_idle_stage_waits_for_an_operator() {
     pause_at(&mesh, "white");
     mesh.skein(&["rollout", "promote", "--all-now"]).ok();
     wait_all_serve(&mesh, "white");
-    assert!(mesh.nodes[0].log().contains("promote_all"));
+    mesh.nodes[0].wait_logged("promote_all");
     until("no agent waits", || {
         mesh.nodes[waiting].metric("skein_rollout_waiting") == 0.0
     });

@@ -288,6 +288,12 @@ impl Node {
         lines.any(|line| parts.iter().all(|part| line.contains(part)))
     }
 
+    /// Waits until its log contains `text`. A line may be written after its event is visible.
+    pub(crate) fn wait_logged(&self, text: &str) {
+        let what = format!("the log contains {text:?}");
+        until_some(&what, || self.log().contains(text).then_some(()));
+    }
+
     /// Its access log so far.
     pub(crate) fn access_log(&self) -> String {
         std::fs::read_to_string(&self.access_log).unwrap_or_default()

@@ -67,7 +67,7 @@ fn cells_form_by_zone_and_dissolve_when_the_size_is_raised() {
     until("both are down", || {
         ["n3", "n4"].map(|it| state(&mesh.nodes[0], it)) == ["DOWN", "DOWN"]
     });
-    assert!(mesh.nodes[0].log().contains("peer left"));
+    mesh.nodes[0].wait_logged("peer left");
     mesh.nodes[b].start();
     mesh.nodes[c].start();
     sees(&mesh, [3, 2, 2, 1]);

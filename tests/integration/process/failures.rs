@@ -292,7 +292,7 @@ fn without_quorum_a_damaged_last_known_good_file_falls_back_to_the_local_store()
     mesh.nodes[1].start();
     until("the node serves traffic", || serves(&mesh.nodes[1]));
     let path = file.display().to_string();
-    assert!(mesh.nodes[1].log().contains(&path));
+    mesh.nodes[1].wait_logged(&path);
 }
 
 #[test]

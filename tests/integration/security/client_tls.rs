@@ -320,7 +320,7 @@ fn valid_certificate_files_are_reloaded_and_invalid_ones_ignored() {
         output.contains(cert) && output.contains("keeps using the previous certificates"),
         "{output}"
     );
-    assert!(node.log().contains("no PEM certificate"), "{}", node.log());
+    node.wait_logged("no PEM certificate");
     std::fs::copy(&kept, cert).unwrap();
     until("the error clears", || !refused());
 

@@ -491,7 +491,7 @@ fn a_snapshot_needs_the_data_keys_of_its_mesh() {
         page.contains("it is sealed under the data key")
     };
     until("the missing key is reported", is_reported);
-    assert!(mesh.nodes[0].log().contains("apply the Secret again"));
+    mesh.nodes[0].wait_logged("apply the Secret again");
     // An export can still be applied, and changes nothing.
     let exported = mesh.skein(&["config", "export"]).ok().stdout;
     assert!(

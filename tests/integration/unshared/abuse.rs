@@ -349,7 +349,7 @@ fn clients_that_do_not_read_share_a_memory_budget_and_are_disconnected() {
     let most = peak(node).saturating_sub(before);
     // Half of the requested total; typically 530 to 730 MiB.
     assert!(most < 1024 * MIB, "{} MiB", most / MIB);
-    assert!(node.log().contains("does not read its responses"));
+    node.wait_logged("does not read its responses");
 }
 
 #[test]
@@ -416,7 +416,7 @@ fn unfinished_requests_share_a_memory_budget() {
     let most = peak(node).saturating_sub(before);
     // Typically 560 MiB.
     assert!(most < 1024 * MIB, "{} MiB", most / MIB);
-    assert!(node.log().contains("does not finish its requests"));
+    node.wait_logged("does not finish its requests");
 }
 
 /// A length-prefixed protobuf request to watch all keys from `key` on.
@@ -462,7 +462,7 @@ fn unread_and_slow_watches_share_a_memory_budget() {
     let most = peak(node).saturating_sub(before);
     // Typically 1,080 MiB of queued and encoded events, plus 128 MiB for the store itself.
     assert!(most < 1536 * MIB, "{} MiB", most / MIB);
-    assert!(node.log().contains("does not read its responses"));
+    node.wait_logged("does not read its responses");
 }
 
 fn watch_of(key: String) -> WatchRequest {

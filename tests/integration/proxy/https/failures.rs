@@ -125,7 +125,7 @@ fn a_failed_challenge_that_stays_pending_is_reported_and_the_other_type_is_tried
         "the http-01 challenge failed: {}",
         mesh.nodes[0].address(HTTP + 1)
     );
-    assert!(mesh.nodes[0].log().contains(&reason));
+    mesh.nodes[0].wait_logged(&reason);
     assert_eq!(ca.state().count("challenge"), 1);
 }
 

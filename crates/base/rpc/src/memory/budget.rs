@@ -100,6 +100,8 @@ pub(crate) struct PortBudget {
     registry: Mutex<Registry>,
     calls: AtomicUsize,
     backlog: AtomicUsize,
+    /// A task runs [`Self::sweep_backlog`].
+    is_sweeping: AtomicBool,
     held: AtomicUsize,
     /// Evicts one client at a time, because one may be enough.
     eviction_lock: Mutex<()>,
@@ -197,6 +199,7 @@ impl Default for PortBudget {
             registry: Mutex::default(),
             calls: AtomicUsize::default(),
             backlog: AtomicUsize::default(),
+            is_sweeping: AtomicBool::default(),
             held: AtomicUsize::default(),
             eviction_lock: Mutex::default(),
         }
@@ -219,6 +222,19 @@ impl PortBudget {
                 biased;
                 permit = &mut acquiring => return permit.ok(),
                 () = sleep(SWEEP_INTERVAL) => self.sweep(true),
+            }
+        }
+    }
+
+    /// Sweeps while the backlog is above its soft limit. Stalled clients cause no further events.
+    async fn sweep_backlog(self: Arc<Self>) {
+        let is_over = || self.backlog.load(Ordering::Relaxed) > BACKLOG_SOFT_LIMIT;
+        loop {
+            self.sweep(false);
+            sleep(SWEEP_INTERVAL).await;
+            self.is_sweeping.store(false, Ordering::Relaxed);
+            if !is_over() || self.is_sweeping.swap(true, Ordering::Relaxed) {
+                return;
             }
         }
     }
@@ -382,8 +398,8 @@ impl ConnectionBudget {
         self.0.add_pending(|state| &state.backlog, bytes);
         let port = &self.0.port;
         let backlog = port.backlog.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if backlog > BACKLOG_SOFT_LIMIT {
-            port.sweep(false);
+        if backlog > BACKLOG_SOFT_LIMIT && !port.is_sweeping.swap(true, Ordering::Relaxed) {
+            tokio::spawn(Arc::clone(port).sweep_backlog());
         }
         if backlog > BACKLOG_HARD_LIMIT {
             let backlog_of = |state: &ConnectionState| state.backlog.load(Ordering::Relaxed);

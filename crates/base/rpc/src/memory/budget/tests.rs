@@ -147,9 +147,6 @@ async fn evicts_the_largest_stalled_backlog_above_the_soft_limit() {
     let progressing = async {
         loop {
             active.record_progress(BACKLOG_SOFT_LIMIT / 256);
-            // Adding to the backlog triggers a sweep.
-            active.add_backlog(1);
-            active.remove_backlog(1);
             sleep(SWEEP_INTERVAL / 10).await;
         }
     };
@@ -167,8 +164,8 @@ async fn evicts_the_largest_stalled_backlog_above_the_soft_limit() {
     );
 }
 
-#[test]
-fn evicts_the_largest_backlog_immediately_above_the_hard_limit() {
+#[tokio::test]
+async fn evicts_the_largest_backlog_immediately_above_the_hard_limit() {
     let port = Arc::<PortBudget>::default();
     let [less, most] = [1, 2].map(|parts| {
         let connection = ConnectionBudget::new(&port);
@@ -191,8 +188,8 @@ fn evicts_the_largest_backlog_immediately_above_the_hard_limit() {
     );
 }
 
-#[test]
-fn evicts_a_stalled_client_before_a_slightly_larger_active_one() {
+#[tokio::test]
+async fn evicts_a_stalled_client_before_a_slightly_larger_active_one() {
     let port = Arc::<PortBudget>::default();
     let [stalled, more] = [2, 3].map(|parts| {
         let connection = ConnectionBudget::new(&port);
