@@ -10,31 +10,21 @@ use tonic::body::Body;
 /// The size of the flag and the length together.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
-/// Reads the single message of a body, of at most `limit` bytes.
-pub(crate) async fn read_message(body: Body, limit: usize) -> Result<Bytes, Status> {
-    let mut bytes = read_framed_message(body, limit).await?;
-    Ok(bytes.split_off(PREFIX_BYTES))
+/// Like [`Body::new`], but without the layer that converts errors, which copies every frame.
+#[inline]
+pub(crate) fn boxed(
+    body: impl http_body::Body<Data = Bytes, Error = Status> + Send + 'static,
+) -> Body {
+    Body::new(body.boxed_unsync())
 }
 
-/// Like [`read_message`], but keeps the message prefix.
+/// Reads the single message of a body, of at most `limit` bytes, with its prefix.
 pub(crate) async fn read_framed_message(mut body: Body, limit: usize) -> Result<Bytes, Status> {
     // The message nearly always arrives in one frame, which is then used without a copy.
     let mut first = Bytes::new();
     let mut all = BytesMut::new();
-    loop {
-        let received: &[u8] = if all.is_empty() { &first } else { &all };
-        let length = message_length(received, limit)?;
-        if length.is_some_and(|length| received.len() > PREFIX_BYTES + length) {
-            return Err(Status::internal(
-                "skein: received more than one message for a unary request",
-            ));
-        }
-        if body.is_end_stream() {
-            break;
-        }
-        let Some(frame) = body.frame().await else {
-            break;
-        };
+    let mut length = None;
+    while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else {
             continue;
         };
@@ -47,9 +37,19 @@ pub(crate) async fn read_framed_message(mut body: Body, limit: usize) -> Result<
             }
             all.extend_from_slice(&data);
         }
+        let received: &[u8] = if all.is_empty() { &first } else { &all };
+        length = message_length(received, limit)?;
+        if length.is_some_and(|length| received.len() > PREFIX_BYTES + length) {
+            return Err(Status::internal(
+                "skein: received more than one message for a unary request",
+            ));
+        }
+        if body.is_end_stream() {
+            break;
+        }
     }
     let bytes = if all.is_empty() { first } else { all.freeze() };
-    match message_length(&bytes, limit)? {
+    match length {
         Some(length) if bytes.len() == PREFIX_BYTES + length => Ok(bytes),
         None if bytes.is_empty() => Err(Status::internal("Missing request message.")),
         _ => Err(Status::internal("Unexpected EOF decoding stream.")),
@@ -123,6 +123,12 @@ impl MessageScanner {
         while !data.is_empty() {
             if self.is_complete() {
                 self.received = 0;
+            }
+            // A prefix nearly always arrives in one piece.
+            if self.received == 0
+                && let Some((prefix, rest)) = data.split_first_chunk()
+            {
+                (self.prefix, self.received, data) = (*prefix, PREFIX_BYTES, rest);
             }
             let taken = match self.prefix.get_mut(self.received..) {
                 Some(head) if !head.is_empty() => {

@@ -13,7 +13,7 @@ use http_body::Frame;
 use lifecycle::block_in_place;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http::HeaderValue;
+use tonic::codegen::http::{HeaderMap, HeaderValue};
 use tonic::metadata::MetadataValue;
 
 use crate::framing::{PREFIX_BYTES, check_size};
@@ -25,23 +25,28 @@ use crate::service::Call;
 const OFFLOAD_BYTES: usize = 128 << 10;
 
 /// Wraps `call` so that its messages are uncompressed and at most `limit` bytes each.
-pub fn decompressed(mut call: Call, limit: usize) -> Call {
+pub fn decompressed(call: Call, limit: usize) -> Call {
+    let (mut head, body) = call.into_parts();
+    let body = decompressed_body(&mut head.headers, body, limit);
+    Call::from_parts(head, body)
+}
+
+/// Like [`decompressed`], for the parts of a call.
+pub(crate) fn decompressed_body(headers: &mut HeaderMap, body: Body, limit: usize) -> Body {
     const ENCODING: &str = "grpc-encoding";
-    if header(call.headers(), ENCODING).is_none() {
-        return call;
+    if header(headers, ENCODING).is_none() {
+        return body;
     }
-    match call.headers_mut().remove(ENCODING) {
-        Some(encoding) if encoding != "identity" => call.map(|body| {
-            Body::new(Decompressed {
-                body,
-                encoding,
-                limit,
-                buffer: BytesMut::new(),
-                largest: 0,
-                _counted: None,
-            })
+    match headers.remove(ENCODING) {
+        Some(encoding) if encoding != "identity" => Body::new(Decompressed {
+            body,
+            encoding,
+            limit,
+            buffer: BytesMut::new(),
+            largest: 0,
+            _counted: None,
         }),
-        _ => call,
+        _ => body,
     }
 }
 

@@ -53,19 +53,18 @@ impl Constant {
         })
     }
 
-    /// Takes `map` for reuse if it holds only this field, and returns whether it did.
+    /// Keeps `map` for reuse if it holds only this field, and otherwise returns it.
     #[inline(always)]
-    pub(crate) fn take(&self, map: &mut HeaderMap) -> bool {
-        let is_constant =
-            map.len() == 1 && header(map, self.name).is_some_and(|it| it == self.value);
-        if is_constant {
-            self.spare.with_borrow_mut(|spare| {
-                if spare.len() < SPARE_MAX {
-                    spare.push(std::mem::take(map));
-                }
-            });
+    pub(crate) fn recycle(&self, map: HeaderMap) -> Option<HeaderMap> {
+        if map.len() != 1 || header(&map, self.name).is_none_or(|it| it != self.value) {
+            return Some(map);
         }
-        is_constant
+        self.spare.with_borrow_mut(|spare| {
+            if spare.len() < SPARE_MAX {
+                spare.push(map);
+            }
+        });
+        None
     }
 }
 
@@ -118,15 +117,14 @@ mod tests {
     #[test]
     fn a_reused_map_has_nothing_of_an_earlier_call() {
         let grpc = [("content-type", "application/grpc"), ("te", "trailers")];
-        let mut with_token = convert(&[grpc[0], grpc[1], ("token", "a"), ("token", "b")]);
+        let with_token = convert(&[grpc[0], grpc[1], ("token", "a"), ("token", "b")]);
         assert_eq!(header(&with_token, "token").unwrap(), "a");
         assert_eq!(with_token.len(), 3);
-        assert!(!GRPC.take(&mut with_token));
-        assert!(!GRPC.take(&mut convert(&[grpc[0], grpc[0]])));
-        assert!(!GRPC.take(&mut OK.map()));
+        for other in [with_token, convert(&[grpc[0], grpc[0]]), OK.map()] {
+            assert_eq!(GRPC.recycle(other.clone()), Some(other));
+        }
 
-        let mut plain = convert(&grpc);
-        assert!(GRPC.take(&mut plain) && plain.is_empty());
+        assert_eq!(GRPC.recycle(convert(&grpc)), None);
         let reused = convert(&grpc);
         assert_eq!(reused.len(), 1);
         assert_eq!(reused["content-type"], "application/grpc");

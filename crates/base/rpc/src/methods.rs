@@ -7,7 +7,7 @@ use std::future::Future;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use http_body::Frame;
 use http_body_util::Full;
 use lifecycle::block_in_place;
@@ -17,13 +17,11 @@ use tonic::codegen::http::{self, HeaderValue, header};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
 
-use crate::framing::{
-    PREFIX_BYTES, append_message, read_framed_message, read_message, sendable_length,
-};
-use crate::gzip::decompressed;
+use crate::framing::{PREFIX_BYTES, append_message, boxed, read_framed_message, sendable_length};
+use crate::gzip::{decompressed, decompressed_body};
 use crate::headers::{GRPC, OK};
 use crate::memory::backlog::tracked;
-use crate::memory::budget::reserve;
+use crate::memory::budget::{Reservation, reserve};
 use crate::observer::{Observer, observer};
 use crate::service::{Answering, Call, MessageLimits};
 use crate::timeout::client_timeout;
@@ -41,31 +39,35 @@ where
     H: FnOnce(Request<Req>) -> F + Send + 'static,
     F: Future<Output = MethodResult<Resp>> + Send + 'static,
 {
+    let (head, mut body) = call.into_parts();
+    // Most calls have no metadata, and so no map to search or to move.
+    let mut headers = GRPC.recycle(head.headers);
+    let mut deadline = None;
+    if let Some(headers) = &mut headers {
+        body = decompressed_body(headers, body, limits.request);
+        deadline = client_timeout(headers);
+    }
+    let extensions = head.extensions;
     // A handler's future has kilobytes, which each move would copy. It is therefore constructed on
     // the heap, and pinned where it is.
     let memory = Box::new_uninit();
     let call = Box::write(memory, async move {
-        let (mut head, body) = decompressed(call, limits.request).into_parts();
-        let observer = observer(&head.extensions).cloned();
-        let message = read_message(body, limits.request).await;
+        let observer = observer(&extensions).cloned();
+        let message = read_framed_message(body, limits.request).await;
         let message = match message.and_then(|it| decode_request(it, observer.as_ref())) {
             Ok(message) => message,
             Err(status) => return status.into_http(),
         };
-        let deadline = client_timeout(&head.headers);
-        GRPC.take(&mut head.headers);
-        let metadata = MetadataMap::from_headers(std::mem::take(&mut head.headers));
-        let handling = pin!(handler(Request::from_parts(
-            metadata,
-            head.extensions,
-            message
-        )));
+        let metadata = MetadataMap::from_headers(headers.unwrap_or_default());
+        let handling = pin!(handler(Request::from_parts(metadata, extensions, message)));
         let responding = pin!(async {
             let response = handling.await?;
             if let Some(observer) = &observer {
                 observer.response(response.get_ref());
             }
-            encode_response(response, limits.answer).await
+            let length = sendable_length(response.get_ref(), limits.answer)?;
+            let reservation = reserve(PREFIX_BYTES + length).await;
+            Ok(encode_response(response, length, reservation))
         });
         let result = match deadline {
             None => responding.await,
@@ -78,11 +80,12 @@ where
     Box::into_pin(call)
 }
 
-/// Reports the single message of a call to its observer, and decodes it.
+/// Reports the single message of a call to its observer, and decodes it. `message` includes its prefix.
 pub(crate) fn decode_request<Req: Message + Default>(
-    message: Bytes,
+    mut message: Bytes,
     observer: Option<&Observer>,
 ) -> Result<Req, Status> {
+    message.advance(PREFIX_BYTES);
     if let Some(observer) = observer {
         observer.request(&message);
     }
@@ -121,14 +124,13 @@ pub fn replace_request(call: Call, message: &impl Message) -> Call {
     call.map(|_| Body::new(Full::new(Bytes::from(framed))))
 }
 
-/// Encodes a unary response, once the connection's memory budget has capacity for it.
-async fn encode_response<Resp: Message>(
+/// Encodes a unary response whose message has `length` bytes.
+fn encode_response<Resp: Message>(
     response: Response<Resp>,
-    limit: usize,
-) -> Result<http::Response<Body>, Status> {
+    length: usize,
+    reservation: Option<Reservation>,
+) -> http::Response<Body> {
     let (metadata, message, mut extensions) = response.into_parts();
-    let length = sendable_length(&message, limit)?;
-    let reservation = reserve(PREFIX_BYTES + length).await;
     let encode = || {
         let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + length);
         append_message(&mut bytes, &message, length);
@@ -146,10 +148,10 @@ async fn encode_response<Resp: Message>(
             reservation.attach(bytes)
         }
     };
-    let body = Body::new(UnaryBody::Message(bytes));
-    Ok(grpc_response(metadata, body, extensions))
+    grpc_response(metadata, boxed(UnaryBody::Message(bytes)), extensions)
 }
 
+#[inline]
 pub(crate) fn grpc_response(
     metadata: MetadataMap,
     body: Body,

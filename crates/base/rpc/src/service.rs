@@ -70,20 +70,19 @@ impl Default for MessageLimits {
 /// The method name of a call: the part of its path after the last `/`.
 pub fn method(call: &Call) -> &str {
     let path = call.uri().path();
-    split(path).map_or(path, |(_, method)| method)
+    last_slash(path.as_bytes()).map_or(path, |slash| &path[slash + 1..])
 }
 
 /// The service name of a call, if its path has the form `/service/method`.
-fn service(call: &Call) -> Option<&str> {
-    let (service, _) = split(call.uri().path())?;
-    service.strip_prefix('/')
+fn service(call: &Call) -> Option<&[u8]> {
+    let path = call.uri().path().as_bytes().strip_prefix(b"/")?;
+    Some(&path[..last_slash(path)?])
 }
 
-/// Splits at the last `/`. A method's name is too short for the set-up of `rsplit_once` to pay.
+/// A method's name is too short for the set-up of `rsplit_once` to pay.
 #[inline]
-fn split(path: &str) -> Option<(&str, &str)> {
-    let slash = path.bytes().rposition(|byte| byte == b'/')?;
-    Some((&path[..slash], &path[slash + 1..]))
+fn last_slash(path: &[u8]) -> Option<usize> {
+    path.iter().rposition(|byte| *byte == b'/')
 }
 
 /// The response to a call of an unknown method.
@@ -106,11 +105,11 @@ pub struct Services {
 }
 
 impl Services {
-    /// Adds `service`, replacing any service of the same name.
+    /// Adds `service`, replacing any service of the same name. Later ones are searched first.
     #[must_use]
     pub fn with<S: Service>(mut self, service: S) -> Self {
         self.by_name.retain(|(name, _)| *name != S::NAME);
-        self.by_name.push((S::NAME, Box::new(service)));
+        self.by_name.insert(0, (S::NAME, Box::new(service)));
         self
     }
 
@@ -122,7 +121,10 @@ impl Services {
     fn find(&self, call: &Call) -> Option<&dyn Erased> {
         let wanted = service(call)?;
         // With about a dozen services, a linear search is faster than hashing.
-        let (_, found) = self.by_name.iter().find(|(name, _)| *name == wanted)?;
+        let (_, found) = self
+            .by_name
+            .iter()
+            .find(|(name, _)| name.as_bytes() == wanted)?;
         Some(&**found)
     }
 }

@@ -15,7 +15,7 @@ use tonic::codegen::http::{self, HeaderMap};
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstDecoder;
 
-use crate::framing::{append_message, read_message, sendable_length};
+use crate::framing::{append_message, read_framed_message, sendable_length};
 use crate::gzip::decompressed;
 use crate::memory::backlog::tracked;
 use crate::methods::{MethodResult, decode_request, grpc_response};
@@ -41,7 +41,7 @@ where
     Box::pin(async move {
         let (head, body) = decompressed(call, limits.request).into_parts();
         let observer = observer(&head.extensions).cloned();
-        let message = read_message(body, limits.request).await;
+        let message = read_framed_message(body, limits.request).await;
         let request = match message.and_then(|it| decode_request(it, observer.as_ref())) {
             Ok(message) => Request::from_http(http::Request::from_parts(head, message)),
             Err(status) => return status.into_http(),

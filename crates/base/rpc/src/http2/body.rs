@@ -73,7 +73,7 @@ impl BodySender {
                     return Poll::Ready(());
                 }
             }
-            let mut trailers = match Pin::new(&mut self.body).poll_frame(context) {
+            let trailers = match Pin::new(&mut self.body).poll_frame(context) {
                 Poll::Pending => return stream.poll_error(context).map(drop),
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
                     Ok(data) => {
@@ -90,9 +90,9 @@ impl BodySender {
                 Poll::Ready(None) => None,
             };
             // This fails only if the stream has.
-            let _ = match trailers.as_mut().is_some_and(|it| OK.take(it)) {
-                true => stream.finish_with(&OK_LIST),
-                false => stream.finish(trailers.map(|it| it.iter().collect())),
+            let _ = match trailers.map(|it| OK.recycle(it)) {
+                Some(None) => stream.finish_with(&OK_LIST),
+                other => stream.finish(other.flatten().map(|it| it.iter().collect())),
             };
             return Poll::Ready(());
         }

@@ -5,6 +5,7 @@
 
 mod call;
 mod resets;
+mod uri_cache;
 
 use std::future::poll_fn;
 use std::io;
@@ -21,6 +22,7 @@ use tokio::time::{Instant, timeout};
 
 use self::call::{Outcome, RunningCall};
 use self::resets::ResetRate;
+use self::uri_cache::UriCache;
 use super::keepalive::Keepalive;
 use super::transport::Transport;
 use super::{Connection, config};
@@ -75,6 +77,7 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         handler,
         calls: FuturesUnordered::new(),
         resets: ResetRate::new(calls_max, Instant::now()),
+        uris: UriCache::default(),
         buffered: None,
         budget,
     };
@@ -104,6 +107,7 @@ struct Server<S> {
     /// Only calls that were woken are polled.
     calls: FuturesUnordered<RunningCall>,
     resets: ResetRate,
+    uris: UriCache,
     /// Accounts for the body data that the streams hold.
     buffered: Option<BacklogGuard>,
     budget: ConnectionBudget,
@@ -137,7 +141,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Server<S> {
                     self.count(Outcome::Cancelled)?;
                 }
                 Incoming::Request(request, stream) => {
-                    let call = RunningCall::start(&*self.handler, *request, stream);
+                    let call = RunningCall::start(&*self.handler, *request, stream, &mut self.uris);
                     self.calls.push(call);
                 }
                 // The connection limits these itself.

@@ -13,7 +13,7 @@ use tonic::codegen::http::{HeaderMap, Response};
 use tonic::{Code, Status};
 
 use super::{Method, Traffic};
-use crate::framing::MessageScanner;
+use crate::framing::{MessageScanner, boxed};
 use crate::headers::header;
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
@@ -83,7 +83,7 @@ pub(super) struct CountedRequest {
 
 impl CountedRequest {
     pub(super) fn wrap(body: Body, method: Arc<Method>) -> Body {
-        Body::new(Self {
+        boxed(Self {
             body,
             message: MessageScanner::default(),
             method,
@@ -128,7 +128,7 @@ impl CountedResponse {
             return response;
         }
         response.map(|body| {
-            Body::new(Self {
+            boxed(Self {
                 body,
                 message: MessageScanner::default(),
                 handling,

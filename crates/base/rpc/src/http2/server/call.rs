@@ -14,8 +14,10 @@ use http_head::{HeaderList, Key, Token};
 use http2_proto::{Flaw, Reason, Request, StreamError};
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http::{self, StatusCode, Uri, header};
+use tonic::codegen::http::{self, StatusCode, header};
 
+use super::uri_cache::UriCache;
+use crate::framing::boxed;
 use crate::headers::{self, GRPC};
 use crate::http2::Stream;
 use crate::http2::body::{self, BodySender};
@@ -58,7 +60,12 @@ enum Step {
 }
 
 impl RunningCall {
-    pub(super) fn start(handler: &dyn Handler, request: Request, stream: Stream) -> Self {
+    pub(super) fn start(
+        handler: &dyn Handler,
+        request: Request,
+        stream: Stream,
+        uris: &mut UriCache,
+    ) -> Self {
         let _metadata = count_metadata(&request.headers);
         let awaited = request.content_length.filter(|it| *it <= AWAITED_BYTES_MAX);
         let alive = awaited.map(|_| Arc::new(()));
@@ -67,7 +74,7 @@ impl RunningCall {
             stream: stream.clone(),
             _alive: alive,
         };
-        let responding = match call_of(request, body) {
+        let responding = match call_of(request, body, uris) {
             Ok(call) => catch_unwind(AssertUnwindSafe(|| handler.handle(call))),
             Err(status) => Ok(Box::pin(std::future::ready(rejection(status))) as Answering),
         };
@@ -174,13 +181,12 @@ fn fail_after_panic(stream: &Stream) {
 
 /// The authority is left out, because no service uses it and not all clients send a valid one:
 /// etcdctl 3.4 sends a URL, and gRPC's C core a list of addresses.
-fn call_of(request: Request, body: RequestBody) -> Result<Call, StatusCode> {
+fn call_of(request: Request, body: RequestBody, uris: &mut UriCache) -> Result<Call, StatusCode> {
     let headers = headers::of_request(&request.headers, request.has_authority);
     let headers = headers.filter(|_| request.flaw != Some(Flaw::TooLarge));
     let headers = headers.ok_or(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE)?;
-    let uri = Uri::try_from(request.path).map_err(|_| StatusCode::BAD_REQUEST)?;
-    let body = TrackedRequestBody::new(body);
-    let mut call = Call::new(Body::new(body));
+    let uri = uris.parse(request.path).ok_or(StatusCode::BAD_REQUEST)?;
+    let mut call = Call::new(boxed(TrackedRequestBody::new(body)));
     *call.method_mut() = request.method;
     *call.uri_mut() = uri;
     *call.version_mut() = http::Version::HTTP_2;
@@ -211,11 +217,10 @@ fn send_head(stream: &Stream, response: http::Response<Body>) -> Result<Option<B
         let entry = head.headers.entry(header::CONTENT_LENGTH);
         entry.or_insert_with(|| length.into());
     }
-    stream.send_response(head.status, is_empty, |fields| {
-        match GRPC.take(&mut head.headers) {
-            true => fields.add(Token::ContentType, GRPC.value.as_bytes()),
-            false => fields.forward_all(&head.headers),
-        }
+    let headers = GRPC.recycle(head.headers);
+    stream.send_response(head.status, is_empty, |fields| match &headers {
+        None => fields.add(Token::ContentType, GRPC.value.as_bytes()),
+        Some(headers) => fields.forward_all(headers),
     })?;
     Ok((!is_empty).then_some(body))
 }
