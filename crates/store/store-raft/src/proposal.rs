@@ -13,7 +13,7 @@ use model::Version;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::raft::ClientWriteResult;
 use prost::Message;
-use store_mvcc::{Outcome, Proposal};
+use store_mvcc::{Command, Outcome, Proposal};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -95,15 +95,23 @@ pub enum InvalidProposal {
 /// # Errors
 /// The proposal is too large or too deeply nested.
 pub fn validate_proposal(proposal: &Proposal) -> Result<(), InvalidProposal> {
+    // Such a put is far below the limit with any caller, so it need not be encoded twice.
+    if let Command::Put(put) = &proposal.command
+        && put.key.len() + put.value.len() <= PROPOSAL_BYTES_MAX / 4
+        && proposal.history.is_none()
+        && proposal.keys.is_none()
+    {
+        return Ok(());
+    }
     encode(proposal).map(drop)
 }
 
 /// Encodes the proposal for the log, and returns its size.
-fn encode(proposal: &Proposal) -> Result<(pb::Proposal, usize), InvalidProposal> {
+fn encode(proposal: &Proposal) -> Result<(Box<pb::Proposal>, usize), InvalidProposal> {
     if !convert::is_within_depth_limit(&proposal.command) {
         return Err(InvalidProposal::TooDeep);
     }
-    let encoded = convert::proposal_to_pb(proposal);
+    let encoded = Box::new(convert::proposal_to_pb(proposal));
     let size = encoded.encoded_len();
     if size > PROPOSAL_BYTES_MAX {
         return Err(InvalidProposal::TooLarge(size));
@@ -113,7 +121,8 @@ fn encode(proposal: &Proposal) -> Result<(pb::Proposal, usize), InvalidProposal>
 
 /// A proposal in the queue.
 struct Queued {
-    encoded: pb::Proposal,
+    /// Boxed, because the queue moves it several times.
+    encoded: Box<pb::Proposal>,
     size: usize,
     /// The version that introduced its command.
     since: Version,
@@ -345,7 +354,7 @@ impl ProposerTask {
             // If it is already claimed, its caller gave up.
             if !queued.claimed.swap(true, Ordering::AcqRel) {
                 needs = needs.max(queued.since);
-                batch.proposals.push(queued.encoded);
+                batch.proposals.push(*queued.encoded);
                 waiters.push(queued.responder);
             }
         }

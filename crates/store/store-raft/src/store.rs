@@ -173,8 +173,8 @@ impl Store {
     /// [`ReadError`]. A follower instead gets [`Store::read_index`] from the leader, then calls
     /// [`Store::wait_applied`].
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
-        let index = self.read_index().await?;
-        self.wait_applied(index).await
+        let reads = &self.inner.reads;
+        reads.wait_applied(reads.index().await?).await
     }
 
     /// Confirms leadership, and returns the index that any member must have applied to see every

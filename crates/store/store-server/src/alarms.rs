@@ -84,6 +84,8 @@ pub(crate) fn check_write(image: &Image, caller: &Caller, command: &Command) -> 
         active(image)
             .next()
             .map(|_| Status::failed_precondition(text))
+    } else if !image.has_alarms() {
+        None
     } else {
         active(image).find_map(|alarm| match alarm.alarm() {
             AlarmType::Corrupt if uses_data(command) => Some(errors::corrupt()),

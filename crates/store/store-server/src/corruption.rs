@@ -23,6 +23,7 @@ const STATUS_METHODS: [&str; 4] = [
 ///
 /// # Errors
 /// `Unavailable`, with the cause and the remedy.
+#[inline]
 pub(crate) fn check(store: &Store) -> Result<(), Status> {
     match store.corruption() {
         None => Ok(()),
@@ -45,6 +46,7 @@ pub(crate) fn check_path(store: &Store, path: &str) -> Result<(), Status> {
     Ok(())
 }
 
+#[cold]
 fn unavailable(corruption: &str) -> Status {
     Proposed::No.mark(Status::unavailable(format!(
         "skein: {corruption}; try another node"

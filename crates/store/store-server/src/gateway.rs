@@ -108,7 +108,7 @@ fn is_grpc_over_http2(call: &Call) -> bool {
 }
 
 fn is_grpc(headers: &http::HeaderMap) -> bool {
-    let content_type = headers.get(http::header::CONTENT_TYPE);
+    let content_type = rpc::header(headers, "content-type");
     content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 

@@ -3,8 +3,10 @@
 //! On a follower, one call to the leader serves all reads that started before it was sent.
 //! Freshness never depends on a leader lease or a clock.
 
+use std::pin::pin;
 use std::sync::Arc;
 
+use futures_util::future::{Either, select};
 use parking_lot::Mutex;
 use planted::Bug;
 use store_api::errors;
@@ -113,18 +115,18 @@ impl Reader {
     /// A leader that has lost its quorum does not step down. It counts as no leader, so that the
     /// client gets a response before its own timeout.
     async fn confirm_leadership(&self, leader_deadline: LeaderDeadline) -> Result<(), Status> {
-        let quorum_lost = async {
+        let quorum_lost = pin!(async {
             let mut status = self.inner.status.clone();
             while status.wait_for(|now| !now.quorum).await.is_ok() && !leader_deadline.is_expired()
             {
                 // The followers may only have stalled.
                 Box::pin(sleep_until(leader_deadline.at)).await;
             }
-        };
-        tokio::select! {
-            biased;
-            confirmed = self.inner.store.read_barrier() => confirmed.map_err(read_error),
-            () = quorum_lost => Err(errors::no_leader()),
+        });
+        // Unlike `select!`, this does not move the futures. It polls the first one first.
+        match select(pin!(self.inner.store.read_barrier()), quorum_lost).await {
+            Either::Left((confirmed, _)) => confirmed.map_err(read_error),
+            Either::Right(_) => Err(errors::no_leader()),
         }
     }
 

@@ -281,7 +281,6 @@ impl StoreServer {
             ..MessageLimits::default()
         };
         let services = node_services
-            .with(KvServer::new(kv).with_limits(limits))
             .with(self.watch())
             .with(self.import().into_server())
             .with(self.keys().into_server())
@@ -296,7 +295,9 @@ impl StoreServer {
             .with(LeaseServer::new(self.lease()))
             .with(AuthServer::new(auth))
             .with(LockServer::new(LockService::new(queues.clone())))
-            .with(ElectionServer::new(ElectionService::new(queues)));
+            .with(ElectionServer::new(ElectionService::new(queues)))
+            // Last, because it gets the most calls.
+            .with(KvServer::new(kv).with_limits(limits));
         let grace_period = require_leader::grace_period(self.store.timings());
         let require_leader = RequireLeader::new(self.store.status_watch(), grace_period);
         let guarded = GuardedServices::new(services, authorizer.clone(), require_leader);

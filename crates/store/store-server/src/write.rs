@@ -22,7 +22,7 @@ use store_api::{errors, write_id};
 use store_mvcc::{
     Caller, Command, HistoryOp, Image, Outcome, Proposal, ProposalId, touches_config,
 };
-use store_raft::{ProposeError, RaftStatus, ReadError, Role, Store, validate_proposal};
+use store_raft::{Leader, ProposeError, RaftStatus, ReadError, Role, Store, validate_proposal};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Extensions, Status};
@@ -251,12 +251,12 @@ impl Writer {
         loop {
             let (role, leader) = {
                 let status = status.borrow_and_update();
-                (status.role, status.leader.clone())
+                (status.role, remote_leader(&status).cloned())
             };
             let attempt = match (role, &leader) {
                 (Role::Stopped, _) => return Err(proposed.mark(errors::stopped())),
                 (Role::Leader, _) => {
-                    self.submit_as_leader(proposal.clone(), context.clone())
+                    self.submit_as_leader(Box::new(proposal.clone()), context.clone())
                         .await
                 }
                 (_, Some(leader)) => {
@@ -308,7 +308,8 @@ impl Writer {
                     return Err(proposed.mark(status));
                 }
             }
-            let leader_change = status.wait_for(|now| (now.role, &now.leader) != (role, &leader));
+            let leader_change =
+                status.wait_for(|now| (now.role, remote_leader(now)) != (role, leader.as_ref()));
             let _ = timeout_at(leader_deadline.next_attempt(), leader_change).await;
         }
     }
@@ -343,7 +344,7 @@ impl Writer {
     /// Checks, admits and proposes a command on this node, which is expected to be the leader.
     pub(crate) async fn submit_as_leader(
         &self,
-        proposal: Proposal,
+        proposal: Box<Proposal>,
         context: Option<ChangeContext>,
     ) -> Result<WriteOutcome, WriteError> {
         let store = &self.inner.store;
@@ -388,7 +389,7 @@ impl Writer {
 
     async fn propose_checked(
         &self,
-        mut proposal: Proposal,
+        mut proposal: Box<Proposal>,
         context: Option<ChangeContext>,
     ) -> Result<Outcome, WriteError> {
         let Inner {
@@ -448,10 +449,18 @@ impl Writer {
                     .map_err(|error| WriteError::Final(error.to_status()))?;
                 Box::pin(versions.initialize()).await;
                 let queue = &self.inner.admission_queue;
-                Box::pin(queue.run(store, quota, proposal, context)).await?
+                Box::pin(queue.run(store, quota, *proposal, context)).await?
             }
         })
     }
+}
+
+/// The leader to which this node forwards writes.
+fn remote_leader(status: &RaftStatus) -> Option<&Leader> {
+    status
+        .leader
+        .as_ref()
+        .filter(|_| status.role != Role::Leader)
 }
 
 /// Rejects a write during an import. Apply does that too, but this keeps clients' retries out of

@@ -11,7 +11,7 @@ use crate::command::{RangeOp, SortOrder, SortTarget};
 use crate::config_history;
 use crate::image::Image;
 use crate::image::tree::LATEST;
-use crate::key_range::KeyRange;
+use crate::key_range::{KeyRange, RangeEnd};
 use crate::key_value::KeyValue;
 use crate::stored::SharedKeyValue;
 
@@ -19,7 +19,11 @@ use crate::stored::SharedKeyValue;
 pub(crate) fn run(image: &Image, op: &RangeOp, pending: &[KeyEvent]) -> RangeResult {
     if op.revision <= 0 || (op.revision == image.revision() && pending.is_empty()) {
         let count = |range: &KeyRange| image.live.count_at(range, LATEST);
-        return collect(op, image.live(&op.range), count);
+        return match op.range.end() {
+            // The iterator of a scan is large, and each adapter would copy it.
+            RangeEnd::Only => collect(op, image.get(op.range.start()).into_iter(), count),
+            _ => collect(op, image.live(&op.range), count),
+        };
     }
     let past = image.view_at(op.revision, pending);
     collect(op, past.kvs(&op.range), |range| past.count(range))

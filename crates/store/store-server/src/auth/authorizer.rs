@@ -16,7 +16,7 @@ use store_raft::Store;
 use tokio::time::timeout_at;
 use tonic::Status;
 use tonic::codegen::http::request::Parts;
-use tonic::codegen::http::{Extensions, HeaderMap, header};
+use tonic::codegen::http::{Extensions, HeaderMap};
 
 use crate::auth::basic::{self, Credentials};
 use crate::auth::passwords::Passwords;
@@ -334,7 +334,7 @@ fn certificate_user(auth: &Auth, common_name: Option<&CommonName>) -> Option<Cal
 
 /// The token of a call. etcd's gateway sends it as `authorization`.
 fn token(headers: &HeaderMap) -> Option<&[u8]> {
-    let token = rpc::header(headers, TOKEN).or_else(|| headers.get(header::AUTHORIZATION));
+    let token = rpc::header(headers, TOKEN).or_else(|| rpc::header(headers, "authorization"));
     token.map(|token| {
         let bytes = token.as_bytes();
         let bare = bytes.split_at_checked("bearer ".len());

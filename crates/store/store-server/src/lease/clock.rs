@@ -34,14 +34,17 @@ impl LeaseClock {
     /// Fills in the leader's part of a lease command: its arrival time and, for a grant, the
     /// minimum TTL and an id if the client chose none.
     pub(crate) fn stamp(&self, command: Command, image: &Image, limits: &Limits) -> Command {
-        let age_ms = self.stopwatch.lock().age_ms(Instant::now());
+        let age_ms = || self.stopwatch.lock().age_ms(Instant::now());
         match command {
             Command::Grant(op) => Command::Grant(GrantOp {
                 id: if op.id == 0 { free_id(image) } else { op.id },
                 ttl: op.ttl.max(limits.lease_ttl_min),
-                age_ms,
+                age_ms: age_ms(),
             }),
-            Command::KeepAlive(op) => Command::KeepAlive(KeepAliveOp { age_ms, ..op }),
+            Command::KeepAlive(op) => Command::KeepAlive(KeepAliveOp {
+                age_ms: age_ms(),
+                ..op
+            }),
             other => other,
         }
     }

@@ -287,7 +287,9 @@ impl ForwardService {
         if proposal.caller == Caller::Internal && !is_own_write {
             proposal.caller = Caller::Anonymous;
         }
-        self.writer.submit_as_leader(proposal, context).await
+        self.writer
+            .submit_as_leader(Box::new(proposal), context)
+            .await
     }
 }
 

@@ -66,6 +66,7 @@ impl KvService {
     }
 
     /// Splits a request into its message, caller and deadline.
+    #[inline]
     fn split_request<T>(&self, request: Request<T>) -> (T, Caller, LeaderDeadline) {
         let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
         let caller = caller_of(&request);

@@ -87,6 +87,9 @@ impl KeyPolicies {
 
     /// Whether [`KeyPolicies::check`] could refuse `command`.
     pub(crate) fn needs_check(&self, image: &Image, command: &Command) -> bool {
+        if image.key_policies().is_empty() {
+            return false;
+        }
         affected(image, command).any(|policy| {
             self.cached(policy).is_none_or(|rules| {
                 rules.check.is_some()
