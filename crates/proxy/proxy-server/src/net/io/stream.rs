@@ -157,11 +157,15 @@ impl AsyncRead for Stream {
 
 impl AsyncWrite for Stream {
     fn poll_write(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+        match &mut self.transport {
+            // `send` skips the kernel's checks for files, which `writev` runs.
+            Transport::Tcp(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Transport::Tls(_) => self.poll_write_vectored(cx, &[IoSlice::new(bytes)]),
+        }
     }
 
     fn poll_write_vectored(
