@@ -153,7 +153,7 @@ thread_local! {
             method: "GET",
             headers: &TextHeaders::default(), client: None,
         };
-        let found = router.and_then(|router| router.route(&view));
+        let found = router.and_then(|router| router.route(&[], &view));
         found.expect("the route matches everything").route.clone()
     };
 }

@@ -21,13 +21,13 @@ mod tls;
 
 use proxy_config::compiled::{
     Cluster, CompiledConfig, Endpoint, HashOn, HostChange, HttpListener, Listener, Protocol,
-    RequestUrl, Rewrite, Route, UrlRules,
+    RequestUrl, Rewrite, Route,
 };
 use proxy_config::decision::{Decision, Downstream, Handler, Ingress, Rejection, decide};
 use proxy_config::filter::RouteFilters;
 use proxy_config::{
-    HeaderChanges, Headers as _, PathError, RequestPath, RequestView, TextHeaders, VirtualHost,
-    first_scheme, normalize_host,
+    HeaderChanges, Headers as _, RequestPath, RequestView, TextHeaders, VirtualHost, first_scheme,
+    normalize_host,
 };
 use serde::{Deserialize, Serialize};
 
@@ -35,13 +35,16 @@ pub use filter::ExplainedFilter;
 pub use headers::ExplainedHeaders;
 pub use listener::{ExplainedClients, ExplainedListener};
 use live::HealthOnly;
-pub use live::{EndpointHealth, ExplainedEjection, HashInput, HashedEndpoint, LiveState, Verdict};
+pub use live::{
+    EndpointHealth, ExplainedEjection, HashInput, HashedEndpoint, LiveState, PageState, Verdict,
+};
 pub use request::{ExplainRequest, ExplainRequestError};
 pub use retry::ExplainedRetry;
 pub use route::ExplainedRoute;
 pub use service::ExplainedService;
 use service::is_service_call;
 pub use target::{ExplainedEndpoint, ExplainedTarget};
+use team::{MayRead, owns};
 pub use tls::ExplainedTls;
 
 /// The maximum number of routes that are listed; the rest are only counted.
@@ -110,7 +113,7 @@ impl Explanation {
             virtual_host.and_then(|it| http.clients.escaped_slashes_of(it, &config.defaults));
         let rules = rules.with_escaped_slashes(slashes);
         let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
-        let path = read_path(path, request, rules)?;
+        let path = request.read_path(path, rules)?;
         self.path = path.normalized.to_string();
         let forwarding = http.clients.forwarding(&config.defaults, config.edition());
         let received =
@@ -179,8 +182,8 @@ impl Explanation {
         })
     }
 
-    /// Appends the target clusters that have no usable endpoint to the outcome.
-    fn report_unavailable_clusters(&mut self) {
+    /// Appends the readable target clusters that have no usable endpoint to the outcome.
+    fn report_unavailable_clusters(&mut self, may_read: MayRead<'_>) {
         let Some(chosen) = &self.chosen else {
             return;
         };
@@ -192,7 +195,7 @@ impl Explanation {
         for target in chosen
             .targets
             .iter()
-            .filter(|target| target.is_unavailable())
+            .filter(|target| target.is_unavailable() && owns(may_read, &target.cluster))
         {
             let cluster = &target.cluster;
             self.outcome += &format!("; {end}: cluster {cluster} has no usable endpoint");
@@ -264,11 +267,14 @@ fn conclude(
     let route = decision.matched.route;
     let matches = |text: &str| format!("routes[{}] matches: {text}", route.index);
     let mut caveat = String::new();
-    if let Some(status) = decision.maintenance.map(|it| it.status(&request.method)) {
-        match live.has_maintenance_page(route) {
-            Some(true) => return Err(matches(&format!("respond {status}: maintenance page"))),
-            Some(false) => {}
-            None => caveat = format!("; respond {status} while the maintenance page exists"),
+    if let Some(page) = decision.maintenance {
+        let respond = |size| format!("respond {}", page.status(&request.method, size));
+        match live.maintenance_page(route) {
+            Some(PageState::Present { size }) => {
+                return Err(matches(&respond(Some(size))) + ": maintenance page");
+            }
+            Some(PageState::Absent) => {}
+            None => caveat = format!("; {} while the maintenance page exists", respond(None)),
         }
     }
     if let Err(rejection) = decision.admission {
@@ -359,6 +365,15 @@ pub fn explain_live(
     request: &ExplainRequest,
     live: &dyn LiveState,
 ) -> Explanation {
+    trace(config, request, live, &|_| true)
+}
+
+fn trace(
+    config: &CompiledConfig,
+    request: &ExplainRequest,
+    live: &dyn LiveState,
+    may_read: MayRead<'_>,
+) -> Explanation {
     let mut explanation = Explanation::unrouted(config, request);
     let outcome = match find_listener(config, request) {
         _ if is_service_call(config, request) => explanation.call_service(config, request, live),
@@ -393,7 +408,7 @@ pub fn explain_live(
     let may_reach_cluster = outcome.is_ok();
     explanation.outcome = outcome.unwrap_or_else(|end| end);
     if may_reach_cluster {
-        explanation.report_unavailable_clusters();
+        explanation.report_unavailable_clusters(may_read);
     }
     explanation
 }
@@ -406,7 +421,7 @@ pub fn explain_for_team(
     may_read: &dyn Fn(&str) -> bool,
 ) -> Explanation {
     let listener = find_listener(config, request).ok();
-    explain_live(config, request, live).for_team(config, request, listener, may_read)
+    trace(config, request, live, may_read).for_team(config, request, listener, may_read)
 }
 
 /// The listener with the requested name or port, or else the first HTTP listener.
@@ -449,22 +464,6 @@ fn check_scheme(listener: &Listener, request: &ExplainRequest) -> Result<(), Str
         }
         _ => Ok(()),
     }
-}
-
-/// Parses the request path under the listener's rules, or describes the rejection.
-fn read_path<'a>(
-    path: &'a str,
-    request: &ExplainRequest,
-    rules: UrlRules,
-) -> Result<RequestPath<'a>, String> {
-    let read = (rules.check_characters(&request.path)).and_then(|()| RequestPath::new(path, rules));
-    read.map_err(|error| match error {
-        PathError::EscapedSlash => format!("400: invalid path: {error}; see `escaped_slashes`"),
-        PathError::BadEscape | PathError::RawUtf8 => {
-            format!("400: invalid path: {error}; see `lenient_urls`")
-        }
-        _ => format!("400: invalid path: {error}"),
-    })
 }
 
 /// Whether any level of this route mutates the request header `name`.

@@ -21,7 +21,7 @@ use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, Labels, Route};
 use proxy_dns::DnsDiscovery;
 use proxy_inspect::explain::{
     EndpointHealth, ExplainRequest, ExplainedEjection, Explanation, HashInput, HashedEndpoint,
-    LiveState, explain_for_team, explain_live,
+    LiveState, PageState, explain_for_team, explain_live,
 };
 use proxy_server::ProxyServer;
 use store_server::{StoreServer, caller_of};
@@ -173,8 +173,8 @@ impl LiveState for NodeLiveState<'_> {
         })
     }
 
-    fn has_maintenance_page(&self, route: &Route) -> Option<bool> {
-        self.service.proxy.file_roots().has_maintenance_page(route)
+    fn maintenance_page(&self, route: &Route) -> Option<PageState> {
+        self.service.proxy.file_roots().maintenance_page(route)
     }
 
     fn root_failure(&self, route: &Route) -> Option<String> {

@@ -159,7 +159,7 @@ impl Mesh {
                     headers: &TextHeaders::default(),
                     client: None,
                 };
-                if let Some(found) = listener.router().unwrap().route(&request) {
+                if let Some(found) = listener.router().unwrap().route(&[], &request) {
                     access.insert(format!("{name} serves {host}"));
                     let cluster = &found.route.action.split().unwrap().choose(0).cluster;
                     let reached = cluster.endpoints.len() + cluster.lookups.len();

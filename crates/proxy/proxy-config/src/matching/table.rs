@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::{HashMap, RequestView};
 use crate::matching::bucket::patterns::Patterns;
 use crate::matching::bucket::{Bucket, BuildContext, Candidates, Search};
-use crate::matching::conditions::{Conditions, PathCondition};
+use crate::matching::conditions::{Conditions, PathCondition, is_grpc_web};
 use crate::matching::headers::TextHeaders;
 use crate::matching::value::{ValueCondition, encoded};
 use crate::value::pattern::{Pattern, Segment, split_segment};
@@ -118,8 +118,20 @@ impl RouteTable {
         &self.conditions
     }
 
-    /// The index of the first matching route.
-    pub fn find(&self, request: &RequestView<'_>) -> Option<usize> {
+    /// The index of the first matching route. With `serves_grpc_web`, `match.grpc` also matches
+    /// gRPC-Web calls.
+    #[inline(always)]
+    pub fn route(&self, request: &RequestView<'_>, serves_grpc_web: bool) -> Option<usize> {
+        let index = self.find(request);
+        if !(serves_grpc_web && is_grpc_web(request)) {
+            return index;
+        }
+        let mut earlier = self.conditions.iter().take(index.unwrap_or(usize::MAX));
+        let found = earlier.position(|it| it.grpc && it.matches_as_grpc(request));
+        found.or(index)
+    }
+
+    pub(crate) fn find(&self, request: &RequestView<'_>) -> Option<usize> {
         let matches = |route: &Conditions| route.check_beyond_path(request).is_ok();
         self.first(
             request,

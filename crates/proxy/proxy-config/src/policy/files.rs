@@ -290,9 +290,13 @@ pub struct Maintenance {
 }
 
 impl Maintenance {
-    /// The status of the page for a request with this method.
-    pub fn status(&self, method: &str) -> u16 {
-        if self.is_success && matches!(method, "GET" | "HEAD") {
+    /// The largest maintenance or error page. It is held in memory, and delays its response.
+    pub const PAGE_BYTES_MAX: u64 = 1 << 20;
+
+    /// The status for a request with this method, given the size of the page if that is known.
+    pub fn status(&self, method: &str, size: Option<u64>) -> u16 {
+        let has_content = size.is_none_or(|it| (1..=Self::PAGE_BYTES_MAX).contains(&it));
+        if self.is_success && has_content && matches!(method, "GET" | "HEAD") {
             200
         } else {
             503

@@ -85,6 +85,29 @@ fn check(table: &str, is_grant: bool) {
 }
 
 #[test]
+fn a_grpc_route_protects_grpc_web_calls_only_while_a_filter_translates_them() {
+    let config = "{kind: Listener, name: web, bind: ':80', protocol: http, filters: [LISTENER]}
+---
+{kind: VirtualHost, name: api, domains: [api.test], filters: [HOST], routes: [
+ {match: {path_prefix: /a}, respond: {status: 410}, filters: [ROUTE]},
+ {match: {grpc: true}, to: api, filters: [{authorize: {allow: [{client_ips: [10.1.0.0/16]}]}}]},
+ {to: api}]}";
+    let levels = ["LISTENER", "HOST", "ROUTE"];
+    let without = |text: String| set(&levels.iter().fold(text, |it, key| it.replace(key, "")));
+    let plain = without(config.to_owned());
+    for level in levels {
+        let translating = without(config.replace(level, "{grpc_web: {}}"));
+        assert_ne!(opened(&translating, &plain), [], "{level}");
+        assert_eq!(opened(&plain, &translating), [], "{level}");
+    }
+
+    let translating = config.replace("HOST", "{grpc_web: {}}");
+    let skipping = translating.replace("to: api", "to: api, skip_filters: [grpc_web]");
+    let skipping = skipping.replace("respond:", "skip_filters: [grpc_web], respond:");
+    assert_ne!(opened(&without(translating), &without(skipping)), []);
+}
+
+#[test]
 fn lost_protections_are_reported() {
     let table = "
 , filters: [LOGIN] | | shop.test/admin no longer needs a login (filter oidc was removed)

@@ -79,7 +79,7 @@ fn hash_policies_keep_their_order() {
         headers: &proxy_config::TextHeaders::default(),
         client: None,
     };
-    let found = listener.router().unwrap().route(&request).unwrap();
+    let found = listener.router().unwrap().route(&[], &request).unwrap();
     let policy = |on, terminal| HashPolicy { on, terminal };
     let cookie = |name: &str, new| HashOn::Cookie {
         name: name.into(),

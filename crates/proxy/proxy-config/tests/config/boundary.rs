@@ -337,7 +337,7 @@ fn a_teams_listener_serves_no_host_of_another_namespace_that_does_not_name_it() 
                 headers: &proxy_config::TextHeaders::default(),
                 client: None,
             };
-            router.unwrap().route(&request).is_some()
+            router.unwrap().route(&[], &request).is_some()
         };
         assert_eq!(serves("private", "blog.test"), is_served);
         assert!(serves("private", "a.pay.test") && serves("web", "blog.test"));

@@ -1,8 +1,12 @@
 //! Explanations, graphs and the JSON Schema.
 
+use std::sync::Arc;
+
 use proxy_config::compiled::{Cluster, Endpoint};
 use proxy_config::json_schema;
-use proxy_inspect::explain::{EndpointHealth, ExplainRequest, Explanation, Verdict, explain};
+use proxy_inspect::explain::{
+    EndpointHealth, ExplainRequest, Explanation, LiveState, Verdict, explain, explain_for_team,
+};
 use proxy_inspect::graph::{Graph, graph};
 
 use crate::{BASE, compiled, set, with};
@@ -268,11 +272,11 @@ fn explains_every_timeout_and_limit() {
 {kind: Defaults, drain_timeout: 11s, request_timeout: 12m, trusted_hops: 2, buffering: {response: 3MiB, retry: 3MiB}}";
     let config = compiled(&with(&set(BASE), more)).config;
     struct Panics;
-    impl proxy_inspect::explain::LiveState for Panics {
+    impl LiveState for Panics {
         fn health(&self, cluster: &Cluster, endpoint: &Endpoint) -> EndpointHealth {
             health(cluster, endpoint)
         }
-        fn cluster(&self, cluster: &std::sync::Arc<Cluster>) -> std::sync::Arc<Cluster> {
+        fn cluster(&self, cluster: &Arc<Cluster>) -> Arc<Cluster> {
             cluster.clone()
         }
         fn unused(&self, _: &Cluster) -> Vec<String> {
@@ -624,6 +628,37 @@ fn a_scheme_mismatch_closes_the_connection() {
     assert!(text.contains("server names without a certificate are rejected"));
     assert!(!text.contains("=> closed"), "{text}");
     assert!(!explain_url("a.test:8443/").outcome.starts_with("closed"));
+}
+
+#[test]
+fn the_endpoints_of_a_shared_cluster_are_unknown_to_a_team() {
+    struct Undiscovered;
+    impl LiveState for Undiscovered {
+        fn health(&self, _: &Cluster, _: &Endpoint) -> EndpointHealth {
+            EndpointHealth::default()
+        }
+        fn cluster(&self, cluster: &Arc<Cluster>) -> Arc<Cluster> {
+            cluster.clone()
+        }
+        fn unused(&self, _: &Cluster) -> Vec<String> {
+            Vec::new()
+        }
+    }
+    let more = "{kind: Cluster, name: own, service: own}
+---
+{kind: Cluster, namespace: bank, name: pay, service: pay, edge_namespaces: [default]}
+---
+{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{to: {own: 1, bank/pay: 1}}]}";
+    let config = compiled(&with(&set(BASE), more)).config;
+    let request = ExplainRequest::get("http://shop.test/").unwrap();
+    let outcome = |may_read| explain_for_team(&config, &request, &Undiscovered, may_read).outcome;
+    let limited = outcome(&|namespace| namespace == "default");
+    let end = "; 503: cluster own has no usable endpoint; \
+               cluster bank/pay belongs to another namespace, so its endpoints are unknown";
+    assert!(limited.ends_with(end), "{limited}");
+    let shared = "cluster bank/pay has no usable endpoint";
+    assert!(!limited.contains(shared), "{limited}");
+    assert!(outcome(&|_| true).contains(shared));
 }
 
 #[test]

@@ -117,7 +117,7 @@ fn routed(compiled: &Compiled, host: &str, path: &str) -> Option<String> {
         headers: &proxy_config::TextHeaders::default(),
         client: None,
     };
-    let found = listener.router()?.route(&request)?;
+    let found = listener.router()?.route(&[], &request)?;
     Some(
         found
             .route

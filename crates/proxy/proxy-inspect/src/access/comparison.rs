@@ -214,6 +214,7 @@ impl<'a> Comparison<'a> {
         if before.is_empty()
             || old.site.resource.id() != new.site.resource.id()
             || !old.inherited().eq(new.inherited())
+            || old.serves_grpc_web() != new.serves_grpc_web()
         {
             return Some(everything);
         }

@@ -165,10 +165,11 @@ fn choices(conditions: &Conditions, is_rule: bool) -> Vec<Vec<Attribute>> {
     }
     all.extend(parts.iter().map(part_choice).filter(|it| !it.is_empty()));
     if *grpc {
-        all.push(vec![Attribute::Header(
-            "content-type".into(),
-            "application/grpc".into(),
-        )]);
+        let header = |value: &str| Attribute::Header("content-type".into(), value.into());
+        all.push(vec![
+            header("application/grpc"),
+            header("application/grpc-web"),
+        ]);
     }
     all
 }

@@ -60,6 +60,7 @@ fn routes_alike(old: &Entrance<'_>, new: &Entrance<'_>) -> bool {
         && old.resource.id() == new.resource.id()
         && old.resource.nodes() == new.resource.nodes()
         && old.guards == new.guards
+        && old.has_grpc_web() == new.has_grpc_web()
 }
 
 fn key(place: Place<'_>) -> (Option<ResourceId>, ResourceId) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use proxy_config::analysis::{RouteTable, domains, is_service_host};
+use proxy_config::filter::FilterSpec;
 use proxy_config::resource::{FilesSpec, ListenerSpec, RouteSpec, Spec, Targets, VirtualHostSpec};
 use proxy_config::{Conditions, ConfigSet, Domain, Kind, RequestPath, Resource, split_host};
 
@@ -67,6 +68,7 @@ pub(super) struct Site<'a> {
 
 pub(super) struct Routes {
     pub(super) table: RouteTable,
+    pub(super) has_grpc_web: bool,
     /// The indexes of the routes with `client_ips`.
     pub(super) limited: Vec<usize>,
     pub(super) shared_guards: Vec<Guard>,
@@ -195,7 +197,19 @@ pub(super) fn overlaps(a: &str, b: &str) -> bool {
     a == b || (a.starts_with('/') && (a.starts_with(b) || b.starts_with(a)))
 }
 
+/// Whether a route runs a `grpc_web` filter of its own or of its virtual host.
+fn translates_grpc_web(shared: &[FilterSpec], route: &RouteSpec) -> bool {
+    let skips = |name: &str| route.skip_filters.iter().any(|it| it.as_str() == name);
+    let mut named = shared.iter().zip(FilterSpec::names(shared));
+    route.filters.iter().any(|it| it.grpc_web.is_some())
+        || named.any(|(spec, name)| spec.grpc_web.is_some() && !skips(&name) && !skips("grpc_web"))
+}
+
 impl Entrance<'_> {
+    pub(super) fn has_grpc_web(&self) -> bool {
+        self.spec.filters.iter().any(|it| it.grpc_web.is_some())
+    }
+
     pub(super) fn serves(&self, site: &Site<'_>) -> bool {
         std::ptr::eq(self.resource, site.resource)
             || (!site.is_internal && self.set.may_serve(self.resource, site.resource))
@@ -225,6 +239,7 @@ impl<'a> Site<'a> {
             let Spec::VirtualHost(spec) = &self.resource.spec else {
                 return Box::new(Routes {
                     table: RouteTable::new(vec![Conditions::default()]),
+                    has_grpc_web: false,
                     limited: Vec::new(),
                     shared_guards: Vec::new(),
                     guards: vec![Vec::new()],
@@ -246,6 +261,7 @@ impl<'a> Site<'a> {
             } = spec;
             Box::new(Routes {
                 table: RouteTable::new(routes.iter().map(|it| it.matches.compile()).collect()),
+                has_grpc_web: routes.iter().any(|it| translates_grpc_web(filters, it)),
                 limited: (0..routes.len())
                     .filter(|at| routes[*at].matches.client_ips.is_some())
                     .collect(),

@@ -31,8 +31,13 @@ impl<'a> Place<'a> {
     }
 
     pub(super) fn route(self, example: &Example<'_>) -> Option<Way<'a>> {
-        let index = self.routes().table.find(&example.view())?;
+        let table = &self.routes().table;
+        let index = table.route(&example.view(), self.serves_grpc_web())?;
         Some(Way { place: self, index })
+    }
+
+    pub(super) fn serves_grpc_web(self) -> bool {
+        self.routes().has_grpc_web || self.listener.is_some_and(Entrance::has_grpc_web)
     }
 
     pub(super) fn ways(self) -> impl Iterator<Item = Way<'a>> {

@@ -27,6 +27,18 @@ pub struct HashInput<'a> {
     pub client: Option<IpAddr>,
 }
 
+/// A maintenance page on a node's disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PageState {
+    /// The file does not exist.
+    Absent,
+    /// The file exists.
+    Present {
+        /// In bytes.
+        size: u64,
+    },
+}
+
 /// The runtime state of a proxy.
 pub trait LiveState {
     /// The health of an endpoint.
@@ -63,8 +75,8 @@ pub trait LiveState {
         None
     }
 
-    /// Whether the route's maintenance page exists, if that is known.
-    fn has_maintenance_page(&self, _route: &Route) -> Option<bool> {
+    /// The state of the route's maintenance page, if that is known.
+    fn maintenance_page(&self, _route: &Route) -> Option<PageState> {
         None
     }
 

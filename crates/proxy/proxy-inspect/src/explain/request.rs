@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use proxy_config::TextHeaders;
-use proxy_config::compiled::ForwardingPolicy;
+use proxy_config::compiled::{ForwardingPolicy, UrlRules};
 use proxy_config::decision::Facts;
+use proxy_config::{PathError, RequestPath, TextHeaders};
 use serde::{Deserialize, Serialize};
 
 const FORWARDED_FOR: &str = "x-forwarded-for";
@@ -66,6 +66,23 @@ pub enum ExplainRequestError {
 impl ExplainRequest {
     /// Carries `client_ip` among the headers of the `Explain` call, whose fields are fixed.
     pub const CLIENT_IP_HEADER: &str = ":client-ip";
+
+    /// Parses `path`, which lacks the query, under a listener's rules, or describes the rejection.
+    pub(crate) fn read_path<'a>(
+        &self,
+        path: &'a str,
+        rules: UrlRules,
+    ) -> Result<RequestPath<'a>, String> {
+        let read =
+            (rules.check_characters(&self.path)).and_then(|()| RequestPath::new(path, rules));
+        read.map_err(|error| match error {
+            PathError::EscapedSlash => format!("400: invalid path: {error}; see `escaped_slashes`"),
+            PathError::BadEscape | PathError::RawUtf8 => {
+                format!("400: invalid path: {error}; see `lenient_urls`")
+            }
+            _ => format!("400: invalid path: {error}"),
+        })
+    }
 
     /// The peer is unknown, and is assumed to be a trusted proxy if the listener has any.
     pub(crate) fn without_untrusted_headers(&self, policy: ForwardingPolicy<'_>) -> Self {

@@ -19,9 +19,9 @@ const SHARED: &str = "_shared";
 const WITHHELD: &str = "set by another namespace (listener)";
 
 /// Whether a namespace is readable.
-type MayRead<'a> = &'a dyn Fn(&str) -> bool;
+pub(super) type MayRead<'a> = &'a dyn Fn(&str) -> bool;
 
-fn owns(may_read: MayRead<'_>, name: &str) -> bool {
+pub(super) fn owns(may_read: MayRead<'_>, name: &str) -> bool {
     may_read(name.split_once('/').map_or(DEFAULT_NAMESPACE, |it| it.0))
 }
 
@@ -129,7 +129,7 @@ impl Explanation {
         let targets = self.chosen.iter_mut().map(|it| &mut it.targets);
         for shared in targets.flat_map(|it| it.extract_if(.., |it| !owns(may_read, &it.cluster))) {
             self.outcome += &format!(
-                "; cluster {} belongs to another namespace, and is not shown",
+                "; cluster {} belongs to another namespace, so its endpoints are unknown",
                 shared.cluster
             );
         }

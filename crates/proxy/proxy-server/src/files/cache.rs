@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::HeaderValue;
-use proxy_config::compiled::Files;
+use proxy_config::compiled::{Files, Maintenance};
 use tokio::time::{Instant, timeout};
 
 use super::error::FileError;
@@ -23,8 +23,6 @@ const BYTES_MAX: usize = 8 << 20;
 const ENTRY_BYTES: usize = 512;
 /// A worker logs at most one error in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// An error page is held in memory, and delays its response.
-const PAGE_BYTES_MAX: u64 = 1 << 20;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -154,7 +152,7 @@ impl WorkerFiles {
         let file = self.open(files, request, now).await?;
         let content = match &file.content {
             Content::Read(content) => content.clone(),
-            Content::Open(_) if file.size > PAGE_BYTES_MAX => return Ok(None),
+            Content::Open(_) if file.size > Maintenance::PAGE_BYTES_MAX => return Ok(None),
             Content::Open(open) => {
                 let mut content = Vec::with_capacity(file.size as usize);
                 while (content.len() as u64) < file.size {

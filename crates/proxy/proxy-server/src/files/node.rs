@@ -56,6 +56,13 @@ pub(crate) struct Representation {
     pub(super) is_settled: bool,
 }
 
+/// How a name would be served.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FileInfo {
+    pub(crate) via: Via,
+    pub(crate) size: u64,
+}
+
 #[derive(Debug)]
 pub(crate) enum Content {
     Read(Bytes),
@@ -113,19 +120,19 @@ impl NodeFiles {
         self.with_root(&settings, OPEN_TIMEOUT, load).await
     }
 
-    /// How `name` would be served. It reads no content.
+    /// Looks up `name` without reading any content.
     pub(crate) async fn probe(
         self: &Arc<Self>,
         files: Arc<Files>,
         name: FileName,
-    ) -> Result<Via, FileError> {
+    ) -> Result<FileInfo, FileError> {
         let settings = files.clone();
         let find = move |root: Root| {
             let found = root.find(&files, &name)?;
-            found
-                .file
-                .open()
-                .map(|_| files.candidates[found.candidate].via)
+            Ok(FileInfo {
+                via: files.candidates[found.candidate].via,
+                size: found.file.open()?.metadata()?.len(),
+            })
         };
         self.with_root(&settings, CHECK_TIMEOUT, find).await
     }

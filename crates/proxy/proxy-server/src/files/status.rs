@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use proxy_config::compiled::{CompiledConfig, Edition, Files, ResourceName, Route};
+use proxy_inspect::explain::PageState;
 use tokio::time::timeout;
 
 use super::error::FileError;
@@ -50,7 +51,7 @@ struct Root {
 struct Page {
     file: Arc<Files>,
     /// `None` until the disk has shown it.
-    exists: Option<bool>,
+    state: Option<PageState>,
 }
 
 impl FileRoots {
@@ -100,19 +101,19 @@ impl FileRoots {
         (!is_forwarded).then(|| format!("{}: {error}", error.status().as_u16()))
     }
 
-    /// Whether the route's maintenance page existed at the latest refresh, if that is known.
-    pub fn has_maintenance_page(&self, route: &Route) -> Option<bool> {
+    /// The state of the route's maintenance page at the latest refresh, if that is known.
+    pub fn maintenance_page(&self, route: &Route) -> Option<PageState> {
         let file = &route.maintenance.as_ref()?.file;
         let roots = self.roots.lock();
         let root = roots.get(&(route.virtual_host.clone(), file.root.clone()))?;
-        root.pages.get(file.fallback()?)?.exists
+        root.pages.get(file.fallback()?)?.state
     }
 
     /// Follows a new config, and examines the roots that are unusable, new or have a new page.
     pub(crate) async fn apply(&self, config: &CompiledConfig) {
         self.replace(served(config));
         let is_due = |root: &Root| match root.result {
-            Some(Ok(())) => root.pages.values().any(|it| it.exists.is_none()),
+            Some(Ok(())) => root.pages.values().any(|it| it.state.is_none()),
             result => result != Some(Err(FileError::Timeout)),
         };
         let _ = timeout(APPLY_TIMEOUT, Box::pin(self.examine(is_due))).await;
@@ -140,9 +141,9 @@ impl FileRoots {
             if let Some(file) = route.maintenance.as_ref().map(|it| it.file.clone()) {
                 let key = (route.virtual_host.clone(), file.root.clone());
                 let path = file.fallback().unwrap_or_default().to_owned();
-                let exists = earlier.get(&key).and_then(|it| it.pages.get(&path)?.exists);
+                let state = earlier.get(&key).and_then(|it| it.pages.get(&path)?.state);
                 if let Some(root) = roots.get_mut(&key) {
-                    root.pages.insert(path, Page { file, exists });
+                    root.pages.insert(path, Page { file, state });
                 }
             }
         }
@@ -160,16 +161,20 @@ impl FileRoots {
             }
             for (path, Page { file, .. }) in pages {
                 let found = match result {
-                    Ok(()) => self.files.probe(file, FileName::NONE).await.map(drop),
-                    failed => failed,
+                    Ok(()) => self.files.probe(file, FileName::NONE).await,
+                    Err(error) => Err(error),
                 };
-                let is_stalled = found == Err(FileError::Timeout);
-                if is_stalled {
-                    result = found;
-                }
+                let state = match found {
+                    Ok(file) => Some(PageState::Present { size: file.size }),
+                    Err(FileError::Timeout) => {
+                        result = Err(FileError::Timeout);
+                        None
+                    }
+                    Err(_) => Some(PageState::Absent),
+                };
                 let mut roots = self.roots.lock();
                 if let Some(page) = roots.get_mut(&key).and_then(|it| it.pages.get_mut(&path)) {
-                    page.exists = (!is_stalled).then_some(found.is_ok());
+                    page.state = state;
                 }
             }
             // Each further root on a stalled disk would hold threads of its own.

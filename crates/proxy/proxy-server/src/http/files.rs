@@ -107,11 +107,8 @@ pub(super) async fn maintenance_reply(
     let files = &context.worker().files;
     let reading = files.read_maintenance_page(&page.file, context.started);
     let (content, content_type) = reading.await?;
-    let is_success = page.status(context.received.method.as_str()) == StatusCode::OK;
-    let mut reply = LocalReply::new(match is_success && !content.is_empty() {
-        true => StatusCode::OK,
-        false => StatusCode::SERVICE_UNAVAILABLE,
-    });
+    let status = page.status(context.received.method.as_str(), Some(content.len() as u64));
+    let mut reply = LocalReply::new(StatusCode::from_u16(status).ok()?);
     // For a gRPC call, the body would become a header.
     if !context.is_grpc {
         reply.body = content;

@@ -69,7 +69,7 @@ pub(super) fn is_renamed(old: &Trace<'_>, new: &Trace<'_>) -> Option<bool> {
     let exists = |files, name: &str| {
         let name = FileName::of_request(method, &format!("{directory}/{name}")).ok()?;
         match new.node.file(files, name) {
-            Ok(via) => Some(via == Via::Path),
+            Ok(file) => Some(file.via == Via::Path),
             Err(error) => (error == FileError::NotFound).then_some(false),
         }
     };

@@ -129,23 +129,27 @@ fn serve_once<'a>(
     let route = decision.matched.route;
     trace.route = Some(route);
     if let Some(page) = decision.maintenance
-        && trace.node.file(&page.file, FileName::NONE).is_ok()
+        && let Ok(file) = trace.node.file(&page.file, FileName::NONE)
     {
-        return match page.status(request.view.method) {
+        return match page.status(request.view.method, Some(file.size)) {
             status @ 400.. => Err(Failure::status(status, "maintenance page")),
             status => Ok(End::Respond(status)),
         };
     }
-    decision.admission.map_err(|rejection| Failure {
-        // Skein 0.3 saw only the declared length of a body.
-        is_new: rejection == Rejection::BodyTooLarge
-            && Some(sampled.body_bytes) <= route.limits.enforced_body(),
-        ..failure(rejection)
-    })?;
+    decision.admission.map_err(failure)?;
+    if let Some(reply) = filters::pass(trace, route.filters.chain(routes.filters), Some(&request))?
+    {
+        return Ok(reply);
+    }
     let scheme = headers.first_scheme();
-    match filters::pass(trace, route.filters.chain(routes.filters), Some(&request))? {
-        Some(reply) => Ok(reply),
-        None => act(trace, route, decision.handler, sampled, &target, scheme),
+    let limit = route.limits.enforced_body().unwrap_or(u64::MAX);
+    match act(trace, route, decision.handler, sampled, &target, scheme)? {
+        // A body without a length is counted as it is forwarded. Skein 0.3 did not predict that.
+        End::Forward(_) if sampled.received_bytes > limit => Err(Failure {
+            is_new: true,
+            ..failure(Rejection::BodyTooLarge)
+        }),
+        end => Ok(end),
     }
 }
 
@@ -169,7 +173,8 @@ struct SampledFacts<'r, 't, 'a> {
 impl<'r> Facts<'r> for SampledFacts<'r, '_, '_> {
     fn body_length(&self) -> Option<u64> {
         let sampled = self.request.sampled;
-        Some(sampled.body_bytes.max(sampled.received_bytes))
+        // A body that was read, although none was declared, has no length.
+        (sampled.received_bytes <= sampled.body_bytes).then_some(sampled.body_bytes)
     }
 
     fn upgrade_offers(&self) -> Option<impl Iterator<Item = &'r str>> {
@@ -304,7 +309,7 @@ fn find_file<'a>(
         name.and_then(|name| trace.node.file(&files, name)),
         &action.to,
     ) {
-        (Ok(via), _) => Some(via),
+        (Ok(file), _) => Some(file.via),
         (Err(FileError::Directory), _) => Some(Via::Directory),
         (Err(error), Some(split)) if error.falls_back() => return Ok(End::Forward(split.clone())),
         (Err(FileError::NotFound), _) if sampled.is_path_cut => None,

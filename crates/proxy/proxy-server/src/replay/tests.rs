@@ -8,13 +8,13 @@ use mesh_report::impact::Replays;
 use mesh_report::report::{Arrivals, Effect};
 use model::ConfigRevision;
 use proptest::prelude::*;
-use proxy_config::compiled::{Cluster, Listener, TargetNode};
-use proxy_config::compiled::{Files, Via};
+use proxy_config::compiled::{Cluster, Files, Listener, TargetNode};
 use proxy_config::{compile, parse_documents};
 
 use super::*;
 use crate::files::error::FileError;
 use crate::files::name::FileName;
+use crate::files::node::FileInfo;
 use crate::sample::Group;
 use crate::sample::shape::{Payload, Request, Tls};
 
@@ -29,7 +29,7 @@ const BASE: &str = "\
 struct Node(Arc<CompiledConfig>);
 
 impl NodeState for Node {
-    fn file(&self, _: &Arc<Files>, _: FileName) -> Result<Via, FileError> {
+    fn file(&self, _: &Arc<Files>, _: FileName) -> Result<FileInfo, FileError> {
         Err(FileError::NotFound)
     }
 

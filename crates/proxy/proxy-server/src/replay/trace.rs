@@ -13,6 +13,7 @@ use proxy_filters::predict::Prediction;
 
 use crate::files::error::FileError;
 use crate::files::name::FileName;
+use crate::files::node::FileInfo;
 use crate::sample::shape::Shape;
 use crate::stats::flows::FlowParts;
 
@@ -27,7 +28,7 @@ pub(crate) trait NodeState {
     fn cluster(&self, key: &str) -> Option<Arc<Cluster>>;
 
     /// How this node's disk would serve `name`.
-    fn file(&self, files: &Arc<Files>, name: FileName) -> Result<Via, FileError>;
+    fn file(&self, files: &Arc<Files>, name: FileName) -> Result<FileInfo, FileError>;
 
     /// The text of the file that `/` gets.
     fn start_page(&self, files: &Arc<Files>) -> Option<String>;

@@ -3,6 +3,7 @@
 //!
 //! `SKEIN_DECISIONS=10000` is the full size. Each config has its own seed, which a failure prints.
 
+mod client;
 mod generate;
 
 use std::collections::BTreeSet;
@@ -13,37 +14,27 @@ use mesh_report::report::{Effect, ImpactRow, Outcome};
 use proxy_config::compiled::{Cluster, CompiledConfig, Endpoint, Route};
 use proxy_config::{ConfigSet, parse_documents, validate_config};
 use proxy_inspect::access::opened;
-use proxy_inspect::explain::{EndpointHealth, ExplainRequest, LiveState, explain, explain_live};
+use proxy_inspect::explain::{
+    EndpointHealth, ExplainRequest, LiveState, PageState, explain, explain_live,
+};
 use proxy_server::{FileRoots, ProxyOptions};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tempfile::TempDir;
 
-use crate::harness::{Backend, TestProxy, compiled, fresh_address};
-use generate::{Action, HOST, ROUTE_HEADER, Request, Site};
+use crate::harness::{Backend, TestProxy, compiled, fresh_address, status};
+use crate::pki::Authority;
+use client::{Client, Observed, UPSTREAM_STATUS};
+use generate::{Action, HOST, Request, SERVER_NAMES, Site};
 
 const REQUESTS_PER_CONFIG: u64 = 10;
-/// No route responds with this status, so it identifies the upstream.
-const UPSTREAM_STATUS: u16 = 203;
-
-/// What the client has received.
-#[derive(Debug)]
-struct Observed {
-    status: u16,
-    route: Option<usize>,
-    location: Option<String>,
-    is_forwarded: bool,
-    /// The `cors` filter has responded.
-    is_preflight: bool,
-    is_denied: bool,
-}
 
 /// What a node adds to `explain`, as far as it decides a request.
 struct Disk(Arc<FileRoots>);
 
 impl LiveState for Disk {
-    fn has_maintenance_page(&self, route: &Route) -> Option<bool> {
-        self.0.has_maintenance_page(route)
+    fn maintenance_page(&self, route: &Route) -> Option<PageState> {
+        self.0.maintenance_page(route)
     }
 
     fn health(&self, _: &Cluster, _: &Endpoint) -> EndpointHealth {
@@ -61,38 +52,52 @@ impl LiveState for Disk {
 
 struct Fixture {
     proxy: TestProxy,
-    /// Has the file `b`, and the maintenance page `down.html`.
+    /// Has the file `b`, and the maintenance pages `down.html` and `empty.html`.
     root: TempDir,
-    /// The listener and the clusters.
-    shared: String,
+    /// The fields that `LISTENER` stands for.
+    listener: String,
+    clusters: String,
+    client: Client,
+    _authority: Authority,
     _backend: Backend,
 }
 
 impl Fixture {
     async fn start() -> Self {
-        let response = format!("HTTP/1.1 {UPSTREAM_STATUS} OK\r\ncontent-length: 0\r\n\r\n");
-        let backend = Backend::http(move |_| response.clone().into_bytes()).await;
+        let backend = Backend::http(|request| match request.header("upgrade")[..] {
+            ["other"] => b"HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: other\r\n\r\n".into(),
+            _ => status(UPSTREAM_STATUS, ""),
+        });
+        let backend = backend.await;
         let root = TempDir::new().unwrap();
-        for name in ["b", "down.html"] {
-            std::fs::write(root.path().join(name), name).unwrap();
+        for (name, text) in [("b", "b"), ("down.html", "down"), ("empty.html", "")] {
+            std::fs::write(root.path().join(name), text).unwrap();
         }
-        let shared = shared_documents(fresh_address(), backend.address);
+        let (address, authority) = (fresh_address(), Authority::new());
+        let listener = format!(
+            "kind: Listener, name: edge, bind: '{address}', protocol: http, \
+             tls: {{mode: optional, certificates: [{}]}}",
+            authority.issue("edge", &SERVER_NAMES).yaml()
+        );
         let options = ProxyOptions {
             workers: 1,
             files_roots: vec![root.path().to_owned()],
             ..ProxyOptions::default()
         };
         Self {
-            proxy: TestProxy::start_with(options, &shared).await,
+            proxy: TestProxy::start_with(options, &format!("{{{listener}}}")).await,
             root,
-            shared,
+            listener,
+            clusters: cluster_documents(backend.address),
+            client: Client::new(address, &authority),
+            _authority: authority,
             _backend: backend,
         }
     }
 
     fn yaml(&self, site: &str) -> String {
         let site = site.replace("ROOT", self.root.path().to_str().unwrap());
-        format!("{}\n---\n{site}", self.shared)
+        format!("{}\n---\n{site}", self.clusters).replace("LISTENER", &self.listener)
     }
 
     fn set(&self, site: &str) -> ConfigSet {
@@ -102,22 +107,7 @@ impl Fixture {
 
     async fn send(&self, config: &Arc<CompiledConfig>, request: &Request) -> Observed {
         self.proxy.server.apply(config.clone()).await;
-        let mut client = self.proxy.connect().await;
-        client.send(&request.http1()).await;
-        let head = client.head().await.unwrap();
-        let header = |name: &str| {
-            let mut lines = head.lines();
-            lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
-        };
-        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        Observed {
-            status,
-            route: header(ROUTE_HEADER).map(|it| it.parse().unwrap()),
-            location: header("location").map(str::to_owned),
-            is_forwarded: status == UPSTREAM_STATUS || (request.method, status) == ("CONNECT", 200),
-            is_preflight: header("access-control-allow-methods").is_some(),
-            is_denied: header("proxy-status").is_some_and(|it| it.contains("request_denied")),
-        }
+        self.client.send(request).await
     }
 
     /// Runs the cases of one config. Returns the statuses that occurred.
@@ -126,7 +116,8 @@ impl Fixture {
         let site = Site::generate(rng);
         let config = compiled(&self.yaml(&site.yaml("")));
         let permissive = compiled(&self.yaml(&site.permissive_yaml()));
-        let unsampled = compiled(&self.yaml("{kind: Defaults, traffic_sample: false}"));
+        let unsampled =
+            compiled(&self.yaml("{LISTENER}\n---\n{kind: Defaults, traffic_sample: false}"));
         let (mut cases, mut found) = (Vec::new(), Vec::new());
         for _ in 0..REQUESTS_PER_CONFIG {
             let request = Request::generate(rng);
@@ -159,24 +150,42 @@ impl Fixture {
         request: &Request,
         observed: &Observed,
     ) -> Result<(), String> {
+        // `explain` assumes HTTP/1.1 for an upgrade, and that the server name is the host.
+        let has_other_name = request
+            .server_name
+            .is_some_and(|it| !request.host.starts_with(it));
+        if request.is_extended_connect() || (has_other_name && observed.status == 421) {
+            return Ok(());
+        }
         let headers = request.headers.iter();
         let query = ExplainRequest {
             listener: Some("edge".to_owned()),
             method: request.method.to_owned(),
             headers: Vec::from_iter(headers.map(|&(name, value)| (name.into(), value.into()))),
             client_ip: Some([127, 0, 0, 1].into()),
-            ..ExplainRequest::get(&format!("http://{HOST}{}", request.path)).unwrap()
+            ..ExplainRequest::get(&request.url()).unwrap()
         };
         let explanation = explain_live(config, &query, &Disk(self.proxy.server.file_roots()));
         let (outcome, status) = (&explanation.outcome, observed.status);
         let mut filters = explanation.filters.iter();
         let agrees = match observed.route {
-            _ if outcome.contains("maintenance") => status == 503 && !outcome.contains("while"),
+            _ if outcome.contains("maintenance") => {
+                outcome.ends_with(&format!("respond {status}: maintenance page"))
+                    && !observed.is_forwarded
+            }
             None if observed.is_forwarded => outcome.contains("matches: forward to"),
             None => outcome.starts_with(&format!("{status}: ")),
             Some(index) if !outcome.starts_with(&format!("routes[{index}] ")) => false,
             Some(_) if observed.is_denied => filters.any(|it| it.type_name == "authorize"),
             Some(_) if observed.is_preflight => filters.any(|it| it.type_name == "cors"),
+            // The length is unknown, so `explain` can only list the limit.
+            Some(_) if status == 413 && request.is_chunked() => {
+                let limit = explanation
+                    .chosen
+                    .as_ref()
+                    .and_then(|it| it.max_request_body);
+                outcome.contains("forward to") && limit == Some(4)
+            }
             Some(index) if observed.is_forwarded => {
                 outcome.contains(&format!("forward to c{index}"))
             }
@@ -199,11 +208,16 @@ impl Fixture {
             let result = match (route, &observed.location) {
                 // A preflight may borrow a route's filters, which depends on the listener too.
                 _ if request.method == "OPTIONS" => continue,
+                // So do these rejections.
+                (None, _) if observed.status == 421 || request.host != HOST => continue,
                 (Some((_, Action::Files)), _) => continue,
                 (None, _) if observed.is_forwarded => continue,
                 (None, _) => format!("status: {}", observed.status),
                 (Some((_, Action::Respond(status))), _) => format!("status: {status}"),
-                (Some((_, Action::Redirect)), Some(url)) => format!("redirect: '{url}'"),
+                (Some((_, Action::Redirect)), Some(url)) => {
+                    // An expectation knows no listener, and so no TLS.
+                    format!("redirect: '{}'", url.replace("https:", "http:"))
+                }
                 (Some((_, Action::Redirect)), None) => "status: 301".to_owned(),
                 (Some((index, _)), _) => format!("to: c{index}"),
             };
@@ -220,29 +234,40 @@ impl Fixture {
             .ok_or_else(|| format!("expect: {right:#?} {errors:#?}"))
     }
 
-    /// Lifting the denial of a route that has forwarded a request opens access. Adding it does not.
+    /// Lifting the denial of one request opens access only on the route that forwards it, and on no
+    /// route if another filter still denies it. Adding the denial opens nothing.
     fn check_access(&self, site: &Site, cases: &[(Request, Observed)]) -> Result<(), String> {
-        let mut forwarded = cases.iter().filter(|(_, observed)| observed.is_forwarded);
-        let Some(index) = forwarded.find_map(|(_, observed)| observed.route) else {
-            return Ok(());
-        };
-        assert!(!site.routes[index].denies());
         let open = self.set(&site.yaml(""));
-        let closed = self.set(&site.with_denial(index).yaml(""));
-        let (lifted, added) = (opened(&closed, &open), opened(&open, &closed));
-        (!lifted.is_empty() && added.is_empty())
-            .then_some(())
-            .ok_or_else(|| format!("access of routes[{index}]: {lifted:?} {added:?}"))
+        // A rule names a normalized path, and a preflight may borrow another route's filters.
+        let cases = cases.iter().filter(|(request, observed)| {
+            observed.route.is_some()
+                && request.method != "OPTIONS"
+                && !request.path.contains(['%', '.', '?'])
+        });
+        let forwarded = cases.clone().find(|(_, observed)| observed.is_forwarded);
+        let denied = cases.clone().find(|(_, observed)| observed.is_denied);
+        for (request, observed) in forwarded.into_iter().chain(denied) {
+            for is_taken in [true, false] {
+                let is_selected = |index| (Some(index) == observed.route) == is_taken;
+                let closed = self.set(&site.with_denial(&request.rule(), is_selected).yaml(""));
+                let (lifted, added) = (opened(&closed, &open), opened(&open, &closed));
+                if lifted.is_empty() == (is_taken && observed.is_forwarded) || !added.is_empty() {
+                    return Err(format!(
+                        "access: {lifted:?} {added:?}\n{request:?}\n{observed:?}"
+                    ));
+                }
+            }
+        }
+        Ok(())
     }
 }
 
-fn shared_documents(edge: SocketAddr, backend: SocketAddr) -> String {
-    let listener = format!("{{kind: Listener, name: edge, bind: '{edge}', protocol: http}}");
+fn cluster_documents(backend: SocketAddr) -> String {
     let names = (0..Site::ROUTES_MAX).map(|index| format!("c{index}"));
     let clusters = names
         .chain(["old".to_owned()])
         .map(|name| format!("{{kind: Cluster, name: {name}, endpoints: ['{backend}']}}"));
-    Vec::from_iter(clusters.chain([listener])).join("\n---\n")
+    Vec::from_iter(clusters).join("\n---\n")
 }
 
 /// The permissive config forwards to `old`, so every request that it has served has one row.
@@ -279,7 +304,9 @@ async fn every_prediction_agrees_with_the_proxy() {
         statuses.extend(fixture.check(seed, &mut differences).await);
     }
     assert!(differences.is_empty(), "{}", differences.join("\n\n"));
-    let all = [200, 202, 203, 301, 400, 403, 404, 405, 410, 413, 503];
+    let all = [
+        101, 200, 202, 203, 301, 400, 403, 404, 405, 410, 413, 421, 503,
+    ];
     assert!(statuses.is_superset(&all.into()), "{statuses:?}");
 }
 
@@ -287,8 +314,8 @@ async fn every_prediction_agrees_with_the_proxy() {
 async fn explain_follows_a_maintenance_page_that_comes_and_goes() {
     let fixture = Fixture::start().await;
     let config = compiled(&fixture.yaml(
-        "{kind: VirtualHost, name: site, domains: [a.test], \
-         routes: [{to: c0, maintenance: {root: ROOT, path: /later.html}}]}",
+        "{LISTENER}\n---\n{kind: VirtualHost, name: site, domains: [a.test], \
+         routes: [{to: c0, maintenance: {root: ROOT, path: /later.html, status: 200}}]}",
     ));
     let query = ExplainRequest {
         port: None,
@@ -297,17 +324,17 @@ async fn explain_follows_a_maintenance_page_that_comes_and_goes() {
     let roots = fixture.proxy.server.file_roots();
     let outcome = || explain_live(&config, &query, &Disk(roots.clone())).outcome;
     let forward = "routes[0] matches: forward to c0";
-    let unknown = format!("{forward}; respond 503 while the maintenance page exists");
+    let unknown = format!("{forward}; respond 200 while the maintenance page exists");
     assert_eq!(outcome(), unknown);
 
     fixture.proxy.server.apply(config.clone()).await;
     let page = fixture.root.path().join("later.html");
-    std::fs::write(&page, "down").unwrap();
-    roots.refresh().await;
-    assert_eq!(
-        outcome(),
-        "routes[0] matches: respond 503: maintenance page"
-    );
+    for (size, status) in [(0, 503), (1, 200), (1 << 20, 200), ((1 << 20) + 1, 503)] {
+        std::fs::write(&page, vec![b'x'; size]).unwrap();
+        roots.refresh().await;
+        let expected = format!("routes[0] matches: respond {status}: maintenance page");
+        assert_eq!(outcome(), expected);
+    }
     std::fs::remove_file(&page).unwrap();
     roots.refresh().await;
     assert_eq!(outcome(), forward);
@@ -343,15 +370,19 @@ async fn the_replay_guards_an_escaped_slash_with_the_routes_that_the_sample_show
     let fixture = Fixture::start().await;
     let site = |rest: &str| {
         compiled(&fixture.yaml(&format!(
-            "{{kind: VirtualHost, name: site, domains: [a.test], escaped_slashes: keep, routes: [\
+            "{{LISTENER}}\n---\n\
+             {{kind: VirtualHost, name: site, domains: [a.test], escaped_slashes: keep, routes: [\
              {{match: {{headers: [{{name: x-team, exact: red}}]}}, to: c0}}, {rest}{{to: c1}}]}}"
         )))
     };
     let (old, new) = (site(""), site("{match: {path_prefix: /a/b}, to: c2}, "));
     let request = Request {
         method: "GET",
+        host: HOST,
         path: "/a%2Fb",
         headers: &[("x-team", "red")],
+        server_name: None,
+        is_http2: false,
     };
     assert!(fixture.send(&old, &request).await.is_forwarded);
     let impact = fixture.proxy.server.impact(old, new.clone()).await;

@@ -9,7 +9,7 @@ use crate::kind::filter::FilterConfig;
 use crate::kind::split::Split;
 use crate::kind::virtual_host::action::{Action, FilesAction};
 use crate::kind::virtual_host::route::Route;
-use crate::kind::virtual_host::router::{RouteMatch, VirtualHost};
+use crate::kind::virtual_host::router::{RouteMatch, Router, VirtualHost};
 use crate::matching::RequestView;
 use crate::policy::direct_response::DirectResponse;
 use crate::policy::files::Maintenance;
@@ -61,6 +61,9 @@ pub trait Facts<'r> {
         host.route_with_filters(listener, request)
     }
 }
+
+/// Nothing is known besides the view.
+impl Facts<'_> for () {}
 
 /// What happens to a request that has a route. The fields apply in order, and the request filters
 /// run between `admission` and `handler`.
@@ -183,6 +186,17 @@ pub(crate) fn decide_in<'c: 'r, 'r>(
         admission,
         handler,
     })
+}
+
+impl Router {
+    /// The matching route on a listener with these filters, without admission checks.
+    pub fn route(
+        &self,
+        listener: &[Arc<FilterConfig>],
+        request: &RequestView<'_>,
+    ) -> Option<RouteMatch<'_>> {
+        find_route(self.virtual_host(request.host)?, listener, request, &mut ())
+    }
 }
 
 /// The route of a request. A CORS preflight may take that of the request that it announces.

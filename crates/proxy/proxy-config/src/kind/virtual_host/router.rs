@@ -15,7 +15,7 @@ use imbl::OrdMap;
 use crate::kind::filter::FilterConfig;
 use crate::kind::virtual_host::route::Route;
 use crate::matching::RequestView;
-use crate::matching::conditions::{Conditions, is_grpc_web};
+use crate::matching::conditions::Conditions;
 use crate::matching::table::RouteTable;
 use crate::policy::telemetry::Telemetry;
 use crate::value::host::{Authority, Domain, split_host};
@@ -147,13 +147,7 @@ impl VirtualHost {
         listener: &[Arc<FilterConfig>],
         request: &RequestView<'_>,
     ) -> Option<&Arc<Route>> {
-        let mut index = self.table.find(request);
-        if self.serves_grpc_web(listener) && is_grpc_web(request) {
-            let conditions = self.table.conditions().iter();
-            let mut earlier = conditions.take(index.unwrap_or(usize::MAX));
-            let found = earlier.position(|it| it.grpc && it.matches_as_grpc(request));
-            index = found.or(index);
-        }
+        let index = self.table.route(request, self.serves_grpc_web(listener));
         Some(&self.routes[index?])
     }
 
@@ -292,26 +286,6 @@ impl Router {
         if let Some(port) = port.filter(|_| hosts.is_empty()) {
             self.by_port.remove(&port);
         }
-    }
-
-    /// The route of a request; `None` means a 404.
-    pub fn route(&self, request: &RequestView<'_>) -> Option<RouteMatch<'_>> {
-        self.route_with_filters(&[], request)
-    }
-
-    /// The same on a listener with these filters, which matter for CORS preflights and gRPC-Web.
-    pub fn route_with_filters(
-        &self,
-        listener: &[Arc<FilterConfig>],
-        request: &RequestView<'_>,
-    ) -> Option<RouteMatch<'_>> {
-        let virtual_host = self.virtual_host(request.host)?;
-        let preflight = virtual_host.preflight_route(listener, request);
-        Some(RouteMatch {
-            route: preflight.or_else(|| virtual_host.route_with_filters(listener, request))?,
-            virtual_host,
-            is_filters_only: preflight.is_some(),
-        })
     }
 
     /// The virtual host for `host`, in Envoy's order: an exact domain, the longest `*.x`, the

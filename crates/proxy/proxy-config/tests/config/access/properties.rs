@@ -64,7 +64,7 @@ fn protected(set: &ConfigSet) -> Vec<bool> {
                 headers: &headers,
                 client: has(8).then(|| "10.1.1.1".parse().unwrap()),
             };
-            let route = router.route(&request).unwrap().route;
+            let route = router.route(&[], &request).unwrap().route;
             all.push(route.filters.chain(&[]).next().is_some());
         }
     }

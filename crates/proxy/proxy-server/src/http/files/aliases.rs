@@ -7,8 +7,8 @@
 
 use std::borrow::Cow;
 
+use http::Method;
 use percent_encoding::{percent_decode_str, percent_encode_byte};
-use proxy_config::RequestView;
 use proxy_config::compiled::{Action, Candidate, Files, PathChange, Route, Via};
 use proxy_config::filter::FilterKind;
 use proxy_config::filter::authorize::Rule;
@@ -71,18 +71,10 @@ fn protects(context: &RequestContext<'_>, files: &Files, alias: &str, omitted: &
                     || (it.via != Via::Fallback && it.text.strip_prefix('/') == Some(omitted))
             })
     };
-    let other = listener.router.route_with_filters(
-        &listener.filters,
-        &RequestView {
-            host: context.connection.dialled_host().unwrap_or(target.host),
-            path: alias,
-            query: target.query.strip_prefix('?').unwrap_or_default(),
-            // HEAD reveals part of what a route for GET protects.
-            method: "GET",
-            headers: &context.trusted_headers,
-            client: Some(context.connection.client_ip(context.received)),
-        },
-    );
+    // HEAD reveals part of what a route for GET protects.
+    let mut view = context.trusted_headers.view(&Method::GET, target);
+    view.path = alias;
+    let other = listener.router.route(&listener.filters, &view);
     let earlier = other.map(|it| it.route).filter(|it| it.index < route.index);
     let is_stricter = earlier.is_some_and(|other| match &other.action {
         Action::Files(action) => appends(&action.files) && has_other_guard(context, other),

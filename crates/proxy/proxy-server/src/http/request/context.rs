@@ -220,8 +220,8 @@ impl<'a> RequestContext<'a> {
             return None;
         };
         let method = &self.received.method;
-        let route = self.trusted_headers.find_route(http, method, self.target)?;
-        Some(route)
+        let view = self.trusted_headers.view(method, self.target);
+        Some(http.router.route(&http.filters, &view)?.route)
     }
 
     /// Starts to drain the request if no active route matches it any more, and cancels that drain

@@ -4,11 +4,9 @@
 
 use std::borrow::Cow;
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use http::Method;
 use http_head::{HeaderList, Name, Value};
-use proxy_config::compiled::{HttpListener, Route};
 use proxy_config::{Headers, RequestView, first_scheme};
 
 use super::forwarded::X_FORWARDED_PROTO;
@@ -30,19 +28,7 @@ pub(crate) struct TrustedHeaders<'a> {
 }
 
 impl<'a> TrustedHeaders<'a> {
-    /// The route that matches a request with these headers.
-    pub(crate) fn find_route<'l>(
-        &self,
-        listener: &'l HttpListener,
-        method: &Method,
-        target: &Target<'_>,
-    ) -> Option<&'l Arc<Route>> {
-        let view = self.view(method, target);
-        let found = listener.router.route_with_filters(&listener.filters, &view);
-        Some(found?.route)
-    }
-
-    pub(super) fn view<'v>(
+    pub(crate) fn view<'v>(
         &'v self,
         method: &'v Method,
         target: &'v Target<'_>,

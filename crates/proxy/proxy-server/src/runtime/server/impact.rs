@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use mesh_report::report::NodeImpact;
-use proxy_config::compiled::{CertificateSource, Cluster, CompiledConfig, Files, Listener, Via};
+use proxy_config::compiled::{CertificateSource, Cluster, CompiledConfig, Files, Listener};
 use tls::{Leaf, PemSource};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -18,7 +18,7 @@ use crate::certificates::managed::ManagedCertificates;
 use crate::cluster::SharedClusters;
 use crate::files::error::FileError;
 use crate::files::name::FileName;
-use crate::files::node::NodeFiles;
+use crate::files::node::{FileInfo, NodeFiles};
 use crate::replay::{Certificate, NodeState, replay};
 use crate::runtime::command::Command;
 use crate::sample::merge;
@@ -79,7 +79,7 @@ impl NodeState for LiveNode {
         )
     }
 
-    fn file(&self, files: &Arc<Files>, name: FileName) -> Result<Via, FileError> {
+    fn file(&self, files: &Arc<Files>, name: FileName) -> Result<FileInfo, FileError> {
         if self.is_disk_stalled.get() {
             return Err(FileError::Timeout);
         }
