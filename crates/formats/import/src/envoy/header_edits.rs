@@ -334,7 +334,7 @@ fn unsupported_value(value: &str, error: &str) -> String {
             "the header is not set, because Skein does not support this use of `%{name}%`; the \
              reference of `headers` lists the variables"
         ),
-        // An error that only requests have names the variable, and not the value.
+        // If the value is valid in a response, the error names a variable and quotes no value.
         _ if check_field("headers", &in_response).is_ok() => error.to_owned(),
         _ => "the header is not set; use at most 4096 visible ASCII characters, and `%%` for a \
               percent sign"

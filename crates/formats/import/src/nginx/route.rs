@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::template::{HeaderValue, Part, Template};
 
-/// Dereferences to its `fields`.
+/// Dereferences to its `fields`. Code that edits a path or header there must update its template too.
 pub(super) struct Route {
     pub(super) fields: Value,
     /// The path after the route's `rewrite` or `redirect`.
