@@ -4,6 +4,7 @@
 //! only those before it in this list:
 //!
 //! - [`error`], [`name`]: why no file is served; the file name for a request's path.
+//! - [`aliases`]: refuses a file that is protected under another path.
 //! - [`roots`]: confines a name to the directories that the node allows.
 //! - [`keys`], [`watch`]: the files that are private keys; whether a file was written.
 //! - [`pool`]: the threads.
@@ -12,6 +13,7 @@
 //! - [`cache`]: a worker's most recent small files.
 //! - [`status`]: the roots that the node cannot serve.
 
+pub(crate) mod aliases;
 pub(crate) mod cache;
 mod digest;
 pub(crate) mod error;

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use http::{HeaderValue, Method};
 use parking_lot::Mutex;
-use proxy_config::compiled::{CompiledConfig, Edition, Files, Via};
+use proxy_config::compiled::{CompiledConfig, Edition, Files};
 use proxy_config::filter::compress::Encoding;
 use smallvec::SmallVec;
 use tokio::sync::Semaphore;
@@ -59,7 +59,8 @@ pub(crate) struct Representation {
 /// How a name would be served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileInfo {
-    pub(crate) via: Via,
+    /// An index into the candidates.
+    pub(crate) candidate: usize,
     pub(crate) size: u64,
 }
 
@@ -130,7 +131,7 @@ impl NodeFiles {
         let find = move |root: Root| {
             let found = root.find(&files, &name)?;
             Ok(FileInfo {
-                via: files.candidates[found.candidate].via,
+                candidate: found.candidate,
                 size: found.file.open()?.metadata()?.len(),
             })
         };

@@ -3,7 +3,6 @@
 //! It finds the file, checks that no other path protects it ([`aliases`]), chooses the status and
 //! the range ([`conditional`]), and passes the [`body`] through the filters ([`response`]).
 
-mod aliases;
 mod body;
 mod conditional;
 mod response;
@@ -16,7 +15,7 @@ use std::sync::Arc;
 use http::{HeaderValue, StatusCode, header};
 use http_head::{HeaderList, Token};
 use percent_encoding::{CONTROLS, utf8_percent_encode};
-use proxy_config::compiled::{Files, Maintenance, Via};
+use proxy_config::compiled::{Candidate, Files, Maintenance, Via};
 use proxy_config::filter::compress::Encoding;
 use proxy_filters::{choose_encoding, list_items};
 use smallvec::SmallVec;
@@ -30,6 +29,7 @@ use super::request::deadlines::{Timeout, within};
 use super::request::record::RequestRecord;
 use super::request::report::track_filters;
 use super::request::target::Target;
+use crate::files::aliases::{self, RoutedRequest};
 use crate::files::error::FileError;
 use crate::files::name::{FileName, Probe};
 use crate::files::node::{FileRequest, Representation};
@@ -78,7 +78,7 @@ pub(super) async fn serve<W: ResponseWriter>(
     if redirects(candidate.via) {
         return Some(Outcome::Reply(add_slash(original)));
     }
-    if aliases::is_protected(context, files, candidate) {
+    if is_protected(context, files, candidate) {
         return Some(Outcome::Reply(error_reply(FileError::Protected)));
     }
     let mut sending = pin!(response::send(
@@ -97,6 +97,16 @@ pub(super) async fn serve<W: ResponseWriter>(
         outcome.map(Some)
     })
     .await
+}
+
+fn is_protected(context: &RequestContext<'_>, files: &Files, candidate: &Candidate) -> bool {
+    let request = RoutedRequest {
+        router: &context.listener.router,
+        listener_filters: &context.listener.filters,
+        route: context.route,
+        view: (context.trusted_headers).view(&context.received.method, context.target),
+    };
+    aliases::is_protected(&request, files, candidate)
 }
 
 /// The reply in place of the route's, while its maintenance page exists.

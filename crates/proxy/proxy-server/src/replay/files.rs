@@ -1,7 +1,9 @@
 //! Tells a path that loses its content from one that is retired on purpose.
 
+use std::sync::Arc;
+
 use mesh_report::report::Outcome;
-use proxy_config::compiled::{Action, Via};
+use proxy_config::compiled::{Action, Files, Via};
 use proxy_config::filter::FilterKind;
 use proxy_filters::predict::Step;
 
@@ -66,10 +68,10 @@ pub(super) fn is_renamed(old: &Trace<'_>, new: &Trace<'_>) -> Option<bool> {
     };
     let (directory, name) = new.upstream_path.rsplit_once('/')?;
     let (method, stem) = (&old.shape.request()?.method, without_hash(name)?);
-    let exists = |files, name: &str| {
+    let exists = |files: &Arc<Files>, name: &str| {
         let name = FileName::of_request(method, &format!("{directory}/{name}")).ok()?;
         match new.node.file(files, name) {
-            Ok(file) => Some(file.via == Via::Path),
+            Ok(file) => Some(files.candidates[file.candidate].via == Via::Path),
             Err(error) => (error == FileError::NotFound).then_some(false),
         }
     };

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use http::{Method, Version};
 use mesh_report::report::Outcome;
 use proxy_config::compiled::{
-    Action, ClientSettings, FilesAction, HttpListener, Protocol, RequestUrl, Route, Router, Via,
+    Action, Candidate, ClientSettings, Files, FilesAction, HttpListener, Protocol, RequestUrl,
+    Route, Router, Via,
 };
 use proxy_config::decision::{Downstream, Facts, Handler, Ingress, Rejection, decide};
 use proxy_config::filter::FilterConfig;
@@ -15,6 +16,7 @@ use proxy_inspect::explain::ExplainRequest;
 use super::filters;
 use super::request::{ReplayedRequest, rebuild_head};
 use super::trace::{Certificate, End, Failure, Landing, Scope, Trace, UndecidedRoute};
+use crate::files::aliases::{self, RoutedRequest};
 use crate::files::error::FileError;
 use crate::files::name::{FileName, Probe};
 use crate::files::roots::needs_slash;
@@ -143,7 +145,13 @@ fn serve_once<'a>(
     }
     let scheme = headers.first_scheme();
     let limit = route.limits.enforced_body().unwrap_or(u64::MAX);
-    match act(trace, route, decision.handler, sampled, &target, scheme)? {
+    let routed = RoutedRequest {
+        router: routes.router,
+        listener_filters: routes.filters,
+        route,
+        view: request.view,
+    };
+    match act(trace, &routed, decision.handler, &request, &target, scheme)? {
         // A body without a length is counted as it is forwarded. Skein 0.3 did not predict that.
         End::Forward(_) if sampled.received_bytes > limit => Err(Failure {
             is_new: true,
@@ -233,12 +241,13 @@ fn names(condition: &PathCondition, path: &str) -> bool {
 
 fn act<'a>(
     trace: &mut Trace<'a>,
-    route: &Route,
+    routed: &RoutedRequest<'_>,
     handler: Handler<'_>,
-    sampled: &Request,
+    request: &ReplayedRequest<'_>,
     target: &Target<'_>,
     scheme: &str,
 ) -> Result<End<'a>, Failure> {
+    let route = routed.route;
     let invalid = |_| Failure::status(500, ReplyReason::InvalidRewrite.details());
     match handler {
         Handler::NotFound => Err(failure(Rejection::NoRoute)),
@@ -254,7 +263,7 @@ fn act<'a>(
         Handler::Files(action) => {
             let (path, rewrite) = (&target.path, &route.rewrite.path);
             trace.upstream_path = rewrite.apply(path).map_err(invalid)?.into();
-            Ok(match find_file(trace, action, sampled)? {
+            Ok(match find_file(trace, action, routed, request)? {
                 End::File { via: Some(via), .. } if needs_slash(via, &path.normalized, rewrite) => {
                     End::Redirect {
                         status: 301,
@@ -296,9 +305,10 @@ fn act<'a>(
 fn find_file<'a>(
     trace: &Trace<'a>,
     action: &FilesAction,
-    sampled: &Request,
+    routed: &RoutedRequest<'_>,
+    request: &ReplayedRequest<'_>,
 ) -> Result<End<'a>, Failure> {
-    let files = action.files.clone();
+    let (files, sampled) = (action.files.clone(), request.sampled);
     let (method, path) = (&sampled.method, &trace.upstream_path);
     let name = Probe::new(&files, action.to.is_some(), method, path)
         .map_or(Ok(()), |it| {
@@ -309,7 +319,7 @@ fn find_file<'a>(
         name.and_then(|name| trace.node.file(&files, name)),
         &action.to,
     ) {
-        (Ok(file), _) => Some(file.via),
+        (Ok(file), _) => check_aliases(&files, &files.candidates[file.candidate], routed, request)?,
         (Err(FileError::Directory), _) => Some(Via::Directory),
         (Err(error), Some(split)) if error.falls_back() => return Ok(End::Forward(split.clone())),
         (Err(FileError::NotFound), _) if sampled.is_path_cut => None,
@@ -319,6 +329,31 @@ fn find_file<'a>(
         }
     };
     Ok(End::File { files, via })
+}
+
+/// How a file is served. `None` if that depends on something that the sample lacks.
+fn check_aliases(
+    files: &Files,
+    candidate: &Candidate,
+    routed: &RoutedRequest<'_>,
+    request: &ReplayedRequest<'_>,
+) -> Result<Option<Via>, Failure> {
+    let (route, view) = (routed.route, routed.view);
+    if needs_slash(candidate.via, view.path, &route.rewrite.path)
+        || !aliases::is_protected(routed, files, candidate)
+    {
+        return Ok(Some(candidate.via));
+    }
+    let routes = routed.router.virtual_host(view.host).into_iter();
+    let mut earlier = routes.flat_map(|it| it.routes()).take(route.index);
+    if earlier.any(|(conditions, _)| !request.is_complete_for(conditions)) {
+        return Ok(None);
+    }
+    let error = FileError::Protected;
+    Err(Failure {
+        is_new: true,
+        ..Failure::status(error.status().as_u16(), &error.to_string())
+    })
 }
 
 /// Follows redirects as a client would. `None` if they leave this node, or cannot be followed.

@@ -389,3 +389,37 @@ async fn the_replay_guards_an_escaped_slash_with_the_routes_that_the_sample_show
     assert_eq!((impact.total, &impact.rows[..]), (1, &[][..]));
     assert!(fixture.send(&new, &request).await.is_forwarded);
 }
+
+#[tokio::test]
+async fn the_replay_refuses_a_file_that_is_protected_under_another_path() {
+    let fixture = Fixture::start().await;
+    std::fs::write(fixture.root.path().join("index.html"), "home").unwrap();
+    let site = |conditions: &str| {
+        compiled(&fixture.yaml(&format!(
+            "{{LISTENER}}\n---\n{{kind: VirtualHost, name: site, domains: [a.test], routes: [\
+             {{match: {{{conditions}}}, respond: {{status: 403}}}}, {{files: {{root: ROOT}}}}]}}"
+        )))
+    };
+    let request = Request {
+        method: "GET",
+        host: HOST,
+        path: "/",
+        headers: &[("x-team", "red")],
+        server_name: None,
+        is_http2: false,
+    };
+    let (old, new) = (site("path: /other"), site("path: /index.html"));
+    assert_eq!(fixture.send(&old, &request).await.status, 200);
+
+    // The sample lacks this header, so a failure would be a false alarm.
+    let by_header = site("path: /index.html, headers: [{name: x-team, exact: red, invert: true}]");
+    let server = &fixture.proxy.server;
+    let rows = server.impact(old.clone(), by_header.clone()).await.rows;
+    assert!(rows.iter().all(|it| it.effect != Effect::Fails), "{rows:?}");
+
+    let rows = server.impact(old, new.clone()).await.rows;
+    assert_eq!(fixture.send(&by_header, &request).await.status, 200);
+    let observed = fixture.send(&new, &request).await;
+    assert_eq!(observed.status, 403);
+    assert_eq!(check_replay(true, &rows, &observed), Ok(()));
+}

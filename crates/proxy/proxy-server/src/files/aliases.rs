@@ -6,17 +6,17 @@
 //! exception precedes the route that it is an exception to.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
-use http::Method;
 use percent_encoding::{percent_decode_str, percent_encode_byte};
-use proxy_config::compiled::{Action, Candidate, Files, PathChange, Route, Via};
-use proxy_config::filter::FilterKind;
+use proxy_config::RequestView;
+use proxy_config::compiled::{Action, Candidate, Files, PathChange, Route, Router, Via};
 use proxy_config::filter::authorize::Rule;
 use proxy_config::filter::compress::Encoding;
+use proxy_config::filter::{FilterConfig, FilterKind};
 use smallvec::{SmallVec, smallvec};
 
-use crate::files::name::variant_suffix;
-use crate::http::request::context::RequestContext;
+use super::name::variant_suffix;
 
 /// This many different characters are tried escaped and unescaped in every combination. Further
 /// ones follow the last.
@@ -24,13 +24,21 @@ const VARIED_MAX: usize = 5;
 /// The most parts of an extension, as in `en.html`. A rewrite can make any long path name a file.
 const DOTS_MAX: usize = 2;
 
-pub(super) fn is_protected(
-    context: &RequestContext<'_>,
+/// A request with its route, and the routes and filters of its listener.
+pub(crate) struct RoutedRequest<'a> {
+    pub(crate) router: &'a Router,
+    pub(crate) listener_filters: &'a [Arc<FilterConfig>],
+    pub(crate) route: &'a Route,
+    pub(crate) view: RequestView<'a>,
+}
+
+pub(crate) fn is_protected(
+    request: &RoutedRequest<'_>,
     files: &Files,
     candidate: &Candidate,
 ) -> bool {
-    let (route, path) = (context.route, &*context.target.path.normalized);
-    if route.index == 0 && route.filters.is_empty() && context.listener.filters.is_empty() {
+    let (route, path) = (request.route, request.view.path);
+    if route.index == 0 && route.filters.is_empty() && request.listener_filters.is_empty() {
         return false;
     }
     let full: Cow<'_, str> = match candidate.via {
@@ -57,13 +65,13 @@ pub(super) fn is_protected(
         let mut aliases = shortened
             .chain(bare.filter(|it| !it.0.is_empty()))
             .chain([(&**full, ""), (plain, "")]);
-        aliases.any(|(alias, omitted)| alias != path && protects(context, files, alias, omitted))
+        aliases.any(|(alias, omitted)| alias != path && protects(request, files, alias, omitted))
     })
 }
 
 /// Whether `alias` is protected. It names the file only on a route that would append `omitted`.
-fn protects(context: &RequestContext<'_>, files: &Files, alias: &str, omitted: &str) -> bool {
-    let (listener, route, target) = (context.listener, context.route, context.target);
+fn protects(request: &RoutedRequest<'_>, files: &Files, alias: &str, omitted: &str) -> bool {
+    let (shared, route) = (request.listener_filters, request.route);
     let appends = |files: &Files| {
         omitted.is_empty()
             || files.candidates.iter().any(|it| {
@@ -71,14 +79,17 @@ fn protects(context: &RequestContext<'_>, files: &Files, alias: &str, omitted: &
                     || (it.via != Via::Fallback && it.text.strip_prefix('/') == Some(omitted))
             })
     };
-    // HEAD reveals part of what a route for GET protects.
-    let mut view = context.trusted_headers.view(&Method::GET, target);
-    view.path = alias;
-    let other = listener.router.route(&listener.filters, &view);
+    let view = RequestView {
+        path: alias,
+        // HEAD reveals part of what a route for GET protects.
+        method: "GET",
+        ..request.view
+    };
+    let other = request.router.route(shared, &view);
     let earlier = other.map(|it| it.route).filter(|it| it.index < route.index);
     let is_stricter = earlier.is_some_and(|other| match &other.action {
-        Action::Files(action) => appends(&action.files) && has_other_guard(context, other),
-        Action::Forward(_) => omitted.is_empty() && has_other_guard(context, other),
+        Action::Files(action) => appends(&action.files) && has_other_guard(request, other),
+        Action::Forward(_) => omitted.is_empty() && has_other_guard(request, other),
         Action::Respond(response) => appends(files) && response.status >= 400,
         Action::Redirect(_) => false,
     });
@@ -90,27 +101,22 @@ fn protects(context: &RequestContext<'_>, files: &Files, alias: &str, omitted: &
                 .flatten()
                 .filter_map(|it| it.rule.unless.as_deref());
             let mut denials = policy.deny.iter().map(|it| &it.rule).chain(exceptions);
-            denials.any(|rule| evades(rule, &target.path.normalized, alias))
+            denials.any(|rule| evades(rule, request.view.path, alias))
         }
         _ => false,
     };
-    is_stricter
-        || (appends(files)
-            && route
-                .filters
-                .chain(&listener.filters)
-                .any(|it| evades_rule(&it.kind)))
+    is_stricter || (appends(files) && route.filters.chain(shared).any(|it| evades_rule(&it.kind)))
 }
 
 /// Whether `other` has a filter that may deny access, and that the request has not passed.
-fn has_other_guard(context: &RequestContext<'_>, other: &Route) -> bool {
+fn has_other_guard(request: &RoutedRequest<'_>, other: &Route) -> bool {
     use FilterKind::{Compress, Cors, Fault, GrpcWeb, RateLimit};
-    let shared = &context.listener.filters;
+    let shared = request.listener_filters;
     other.filters.chain(shared).any(|filter| {
         !matches!(
             filter.kind,
             Compress(_) | Cors(_) | Fault(_) | GrpcWeb(_) | RateLimit(_)
-        ) && context
+        ) && request
             .route
             .filters
             .chain(shared)
