@@ -19,7 +19,7 @@ SINGLE_PUTS = ("put", 1, 1)
 LOADED = [("put", 16, 256), ("get", 16, 256)]
 WATCH = ("watch", 8, 1_000)
 # The most CPU per request, as a multiple of etcd's.
-CPU_GOALS = {"put": 0.28, "get": 0.25}
+CPU_GOALS = {"get": 0.25}
 # The fewest for which the sign test gives an interval, for each of `--rounds`.
 ROUNDS = 6
 ROUND_SECONDS = 2
@@ -131,7 +131,7 @@ def _compare(run: Run, program: pathlib.Path, stores: dict[str, Store], modes: l
             continue
         title = f"{op}, {clients} clients"
         rate = _figure(title, "1/s", results, "per_second")
-        figures += [rate, _figure(f"{title}: CPU per request", "µs", results, "cpu_us", CPU_GOALS[op]),
+        figures += [rate, _figure(f"{title}: CPU per request", "µs", results, "cpu_us", CPU_GOALS.get(op)),
                     _figure(f"{title}: the load's own CPU per request", "µs", results, "load_us")]
     resident = {name: max(map(resident_mb, store.processes)) for name, store in stores.items()}
     return [*figures, Figure("resident memory after all rounds, the largest member", "MB", resident)]

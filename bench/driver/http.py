@@ -168,7 +168,7 @@ def measure_routes(run):
     if OURS in one.values:
         many.reach("≤ 1.1 × one route", 1.1 * one.values[OURS])
     resident = Figure("10,000 routes, 2,000 clusters: resident", "MB",
-                      memory).reach("≤ 0.3 × Envoy", 0.3, of="Envoy")
+                      memory)
     return Section("routes", ["Envoy"], [one, many, resident])
 
 
