@@ -47,7 +47,11 @@ impl FakeNode {
     }
 
     fn spawn(&self, flags: &[&str], command: &[&str], stdin: Stdio) -> Run {
-        let process = skein(&[&["run", "api"], flags, &["--"], command].concat())
+        // A script's background job inherits SIGINT and SIGQUIT as ignored, and a shell cannot
+        // trap them then.
+        let process = Command::new("env")
+            .args(["--default-signal", env!("CARGO_BIN_EXE_skein")])
+            .args([&["run", "api"], flags, &["--"], command].concat())
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap())
             .env("SKEIN_SERVICE_SOCKET", self.dir.path().join("socket"))
