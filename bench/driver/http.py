@@ -167,8 +167,7 @@ def measure_routes(run):
     many = _cpu(many, "10,000 routes, 2,000 clusters: CPU per request")
     if OURS in one.values:
         many.reach("≤ 1.1 × one route", 1.1 * one.values[OURS])
-    resident = Figure("10,000 routes, 2,000 clusters: resident", "MB",
-                      memory)
+    resident = Figure("10,000 routes, 2,000 clusters: resident", "MB", memory)
     return Section("routes", ["Envoy"], [one, many, resident])
 
 
