@@ -76,6 +76,7 @@ struct Evidence {
     unacknowledged_samples: u32,
     acknowledged_samples: u32,
     acknowledged: u64,
+    bare_segments: u32,
     /// It has stalled, and nothing has shown since that the peer receives packets.
     is_in_doubt: bool,
     /// The time since the last sign that packets pass in both directions.
@@ -264,8 +265,10 @@ impl Evidence {
         };
         // If only this node's packets are lost, the peer's keep arriving for a while.
         let blocked = SAMPLE_INTERVAL * if state.is_retransmitting { earlier } else { 0 };
+        // A bare acknowledgement shows that the peer receives packets too. Its retransmissions do not.
+        let got_bare_ack = state.had_no_new_data && state.bare_segments != self.bare_segments;
         let is_in_doubt =
-            self.is_in_doubt && is_continued && !state.was_bare_ack && clean < RECOVERED_SAMPLES;
+            self.is_in_doubt && is_continued && !got_bare_ack && clean < RECOVERED_SAMPLES;
         let doubted = if is_in_doubt {
             self.quiet + SAMPLE_INTERVAL
         } else {
@@ -277,6 +280,7 @@ impl Evidence {
             unacknowledged_samples: samples,
             acknowledged_samples: clean.min(RECOVERED_SAMPLES),
             acknowledged: state.acknowledged,
+            bare_segments: state.bare_segments,
             is_in_doubt: is_in_doubt || is_stalled,
             quiet,
             is_stalled,
@@ -341,7 +345,8 @@ mod tests {
         let (data, ack) = (
             TcpState::default(),
             TcpState {
-                was_bare_ack: true,
+                had_no_new_data: true,
+                bare_segments: 1,
                 ..TcpState::default()
             },
         );
@@ -349,6 +354,23 @@ mod tests {
         assert!(after(trickle.clone()).quiet >= SILENCE_TIMEOUT);
         assert_eq!(after(trickle.clone().chain([ack])).quiet, Duration::ZERO);
         assert_eq!(after(trickle.chain([data; 4])).quiet, Duration::ZERO);
+    }
+
+    #[test]
+    fn a_retransmission_by_the_peer_is_no_acknowledgement() {
+        let probing = TcpState {
+            quiet: 2 * STALLED_TIME,
+            probes: 1,
+            had_no_new_data: true,
+            ..TcpState::default()
+        };
+        let repeated = TcpState {
+            had_no_new_data: true,
+            ..TcpState::default()
+        };
+        let samples = [probing, probing, repeated, repeated].into_iter().cycle();
+        let evidence = after(samples.take(62));
+        assert!(evidence.is_stalled && evidence.quiet >= SILENCE_TIMEOUT);
     }
 
     #[test]

@@ -23,8 +23,10 @@ pub(crate) trait SocketOwner {
 pub(crate) struct TcpState {
     /// The time since the peer last sent an acknowledgement or new data.
     pub(crate) quiet: Duration,
-    /// Whether that was a bare acknowledgement, which shows that the peer receives packets too.
-    pub(crate) was_bare_ack: bool,
+    /// Whether that brought no new data: it was a bare acknowledgement or a retransmission.
+    pub(crate) had_no_new_data: bool,
+    /// The segments without data that the peer has sent so far. It wraps around.
+    pub(crate) bare_segments: u32,
     /// The keepalive and window probes that have been sent since.
     pub(crate) probes: u8,
     /// Whether the oldest unacknowledged data has been retransmitted.
@@ -42,7 +44,8 @@ impl TcpState {
         let quiet_ms = info.last_ack_received_ms.min(info.last_data_received_ms);
         (info.state != TCP_CLOSE).then(|| Self {
             quiet: Duration::from_millis(quiet_ms.into()),
-            was_bare_ack: info.last_ack_received_ms < info.last_data_received_ms,
+            had_no_new_data: info.last_ack_received_ms < info.last_data_received_ms,
+            bare_segments: info.segments_in.wrapping_sub(info.data_segments_in),
             probes: info.probes,
             is_retransmitting: info.retransmits > 0,
             acknowledged: info.bytes_acked,
@@ -66,7 +69,7 @@ pub(crate) fn limit_retransmit_interval(socket: &TcpStream, limit: Duration) -> 
 mod options {
     use super::{TCP_RTO_MAX_MS, getsockopt_impl, libc, setsockopt_impl, sockopt_impl};
 
-    /// The start of `struct tcp_info`, as of Linux 4.1.
+    /// The start of `struct tcp_info`, as of Linux 4.6.
     #[derive(Debug, Clone, Copy)]
     #[repr(C)]
     pub struct Info {
@@ -81,8 +84,40 @@ mod options {
         pub(super) last_ack_received_ms: u32,
         _metrics_and_pacing: [u32; 15],
         pub(super) bytes_acked: u64,
+        _bytes_received: u64,
+        _segments_out: u32,
+        pub(super) segments_in: u32,
+        _unsent_and_round_trip: [u32; 2],
+        pub(super) data_segments_in: u32,
+        _data_segments_out: u32,
     }
 
     sockopt_impl!(TcpInfo, GetOnly, libc::IPPROTO_TCP, libc::TCP_INFO, Info);
     sockopt_impl!(TcpRtoMax, SetOnly, libc::IPPROTO_TCP, TCP_RTO_MAX_MS, u32);
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_segments_without_data_count_as_bare() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut socket = TcpStream::connect(address).await.unwrap();
+        let (mut peer, _) = listener.accept().await.unwrap();
+        let bare_segments = |socket: &TcpStream| TcpState::of(socket).unwrap().bare_segments;
+        let before = bare_segments(&socket);
+
+        peer.write_u8(1).await.unwrap();
+        socket.read_u8().await.unwrap();
+        assert_eq!(bare_segments(&socket), before);
+
+        peer.shutdown().await.unwrap();
+        socket.read_u8().await.unwrap_err();
+        assert!(bare_segments(&socket) > before);
+    }
 }
