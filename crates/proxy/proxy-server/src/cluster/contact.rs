@@ -32,7 +32,8 @@ const PROMPT_TIME: Duration = Duration::from_secs(1);
 /// No further probe is prompted after this many, so that they last for the outage.
 const PROMPTS_MAX: u8 = 5;
 /// The longest time between two retransmissions, so that a reboot or the end of an outage is noticed.
-const RETRANSMIT_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// A machine that is back just before [`SILENCE_TIMEOUT`] resets its old connections this much later.
+const RETRANSMIT_INTERVAL_MAX: Duration = Duration::from_secs(4);
 /// The least time between two samples, which is the worker's tick.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// A connection is stalled after this many consecutive samples with an outstanding acknowledgement, and
