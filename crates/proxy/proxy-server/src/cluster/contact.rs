@@ -267,11 +267,14 @@ impl Evidence {
         // If only this node's packets are lost, the peer's keep arriving for a while.
         let blocked = SAMPLE_INTERVAL * if state.is_retransmitting { earlier } else { 0 };
         // A bare acknowledgement shows that the peer receives packets too. Its retransmissions do not.
-        let got_bare_ack = state.had_no_new_data && state.bare_segments != self.bare_segments;
+        let got_bare_segment = state.bare_segments != self.bare_segments;
+        let got_bare_ack = got_bare_segment && state.quiet < state.since_new_data;
         let is_in_doubt =
             self.is_in_doubt && is_continued && !got_bare_ack && clean < RECOVERED_SAMPLES;
         let doubted = if is_in_doubt {
             self.quiet + SAMPLE_INTERVAL
+        } else if is_continued && !got_bare_segment {
+            state.since_new_data.min(self.quiet + SAMPLE_INTERVAL)
         } else {
             Duration::ZERO
         };
@@ -346,7 +349,7 @@ mod tests {
         let (data, ack) = (
             TcpState::default(),
             TcpState {
-                had_no_new_data: true,
+                since_new_data: SAMPLE_INTERVAL,
                 bare_segments: 1,
                 ..TcpState::default()
             },
@@ -359,19 +362,29 @@ mod tests {
 
     #[test]
     fn a_retransmission_by_the_peer_is_no_acknowledgement() {
+        let repeated = TcpState {
+            since_new_data: SILENCE_TIMEOUT,
+            ..TcpState::default()
+        };
         let probing = TcpState {
             quiet: 2 * STALLED_TIME,
             probes: 1,
-            had_no_new_data: true,
-            ..TcpState::default()
-        };
-        let repeated = TcpState {
-            had_no_new_data: true,
-            ..TcpState::default()
+            ..repeated
         };
         let samples = [probing, probing, repeated, repeated].into_iter().cycle();
         let evidence = after(samples.take(62));
         assert!(evidence.is_stalled && evidence.quiet >= SILENCE_TIMEOUT);
+
+        // Before the first stall, the time counts too, until something else arrives.
+        let evidence = after([repeated; 6]);
+        assert!(!evidence.is_stalled && evidence.quiet == SILENT_TIME);
+        let mut others = [repeated; 3];
+        others[0].since_new_data = Duration::ZERO;
+        others[1].bare_segments = 1;
+        others[2].acknowledged = 1;
+        for state in others {
+            assert_eq!(evidence.add(state, false).quiet, Duration::ZERO);
+        }
     }
 
     #[test]

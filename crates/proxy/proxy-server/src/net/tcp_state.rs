@@ -21,10 +21,10 @@ pub(crate) trait SocketOwner {
 /// A sample of a connection's state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct TcpState {
-    /// The time since the peer last sent an acknowledgement or new data.
+    /// The time since the peer last sent an acknowledgement or data, even repeated data.
     pub(crate) quiet: Duration,
-    /// Whether that brought no new data: it was a bare acknowledgement or a retransmission.
-    pub(crate) had_no_new_data: bool,
+    /// The time since it last sent new data.
+    pub(crate) since_new_data: Duration,
     /// The segments without data that the peer has sent so far. It wraps around.
     pub(crate) bare_segments: u32,
     /// The keepalive and window probes that have been sent since.
@@ -44,7 +44,7 @@ impl TcpState {
         let quiet_ms = info.last_ack_received_ms.min(info.last_data_received_ms);
         (info.state != TCP_CLOSE).then(|| Self {
             quiet: Duration::from_millis(quiet_ms.into()),
-            had_no_new_data: info.last_ack_received_ms < info.last_data_received_ms,
+            since_new_data: Duration::from_millis(info.last_data_received_ms.into()),
             bare_segments: info.segments_in.wrapping_sub(info.data_segments_in),
             probes: info.probes,
             is_retransmitting: info.retransmits > 0,
