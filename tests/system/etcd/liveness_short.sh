@@ -4,6 +4,7 @@
 # summary: A healed majority works after sequences that once broke it
 # needs: cc ip unshare nsenter setpriv
 # takes: 2m
+# alone: servers that get no CPU cannot keep a quorum
 #
 # 79 promotes a server behind large values, and needs one that missed a replacement. 99 has a failing and a hung disk.
 set -euo pipefail
