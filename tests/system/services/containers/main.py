@@ -215,6 +215,7 @@ def check_without_watcher(box: Sandbox, shop: Shop) -> None:
     conf = box.write("closed.conf", f"nameserver {ip}\nsearch example.test\n")
     closed = Container(shop.front, "closed", "service=closed", ResolvConfPath=str(conf))
     until("its rules are loaded", lambda: "@th" in closed.host.run("nft", "list", "ruleset"))
+    until("so is its egress list", lambda: "admin-prohibited" in closed.host.run("nft", "list", "ruleset"))
 
     def resolve(*names: str) -> str:
         return closed.host.attempt("getent", "ahostsv4", *names, env={"RES_OPTIONS": "timeout:1 attempts:1"}).stdout
