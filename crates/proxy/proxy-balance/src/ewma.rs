@@ -94,6 +94,11 @@ impl Ewma {
         seconds.max(FLOOR.as_secs_f64()) + if is_failing { FAILING_SECONDS } else { 0.0 }
     }
 
+    /// When the last attempt was recorded, or else when the estimate was created.
+    pub fn updated_at(&self) -> Instant {
+        self.updated_at
+    }
+
     /// The failure rate, which decays like the latency.
     fn failure_rate(&self, now: Instant) -> f64 {
         self.failure_rate * self.decay_factor(now)

@@ -60,6 +60,8 @@ class Scenario:
     # A `surge` at the fault needs new connections, whereas `steady` traffic leaves a large pool idle.
     traffic: Literal["steady", "surge", "idle"] = "steady"
     give_up: int = 20
+    # A machine that boots refuses connections for this long, until its application starts.
+    boot_seconds: int = 0
     # A Service's `outage_timeout`, in seconds.
     outage_timeout: int | None = None
     proxy: Literal["skein", "haproxy"] = "skein"
@@ -99,6 +101,8 @@ def draw(seed: int) -> Scenario:
         server=random.choice(("python", "python", "nginx", "nginx-h2", "nginx-h2")),
         traffic=random.choice(("steady", "steady", "steady", "surge", "surge", "idle")),
     )
+    if fault == "off":
+        it = replace(it, boot_seconds=3)
     if fault == "hang":
         # An HTTP probe would notice the hang before any client does.
         it = replace(it, probe=False, traffic="steady", give_up=random.choice((10, 20)))

@@ -106,7 +106,6 @@ class Testbed:
         network.drop(self.box, [])
 
     def boot_victims(self) -> None:
-        """As in a real boot, the network works before the application does."""
         for victim in self.victims:
             victim.start()
             self._register(victim)

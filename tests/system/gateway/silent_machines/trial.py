@@ -142,6 +142,7 @@ class Trial:
             await asyncio.to_thread(bed.repair)
         record.repaired = time.monotonic()
         if it.fault == "off":
+            await asyncio.sleep(it.boot_seconds)
             await asyncio.to_thread(bed.boot_victims)
         record.back = time.monotonic()
 

@@ -21,6 +21,7 @@ use crate::cluster::attempts::EndpointAttempts;
 use crate::cluster::endpoint_set::EndpointSet;
 use crate::cluster::outlier::counters::AttemptOutcome;
 use crate::cluster::pool::client_session::ClientSession;
+use crate::cluster::reachability::Reach;
 
 /// How many endpoints in connect back-off are skipped one pick at a time.
 const SKIP_ONE_BY_ONE_MAX: usize = 8;
@@ -230,12 +231,23 @@ impl Upstream {
         elapsed: impl FnOnce() -> Duration,
     ) {
         self.record_outcome(endpoint, seen);
-        // The estimate would keep a machine out of use long after it has returned.
-        if self.tracks_latency() && !self.is_suspect(endpoint) {
-            let cell = &self.endpoints[endpoint].ewma;
-            let mut ewma = cell.get();
-            ewma.fail(elapsed(), Instant::now().into_std());
-            cell.set(ewma);
+        if !self.tracks_latency() {
+            return;
+        }
+        let (target, now, elapsed) = (&self.endpoints[endpoint], Instant::now(), elapsed());
+        if (self.reach(endpoint)).is_some_and(|reach| reach != Reach::Accepting) {
+            target.last_stalled.set(Some(now));
+        }
+        // The estimate would keep a machine out of use for a minute after it has returned. Its outage
+        // includes the connects that it refuses until its application has started.
+        let mut ewma = target.ewma.get();
+        let is_outage = target.last_stalled.get().is_some_and(|stalled| {
+            let is_starting = ewma.updated_at() <= stalled.into_std();
+            now - stalled <= elapsed || (is_starting && target.backoff.is_active(now))
+        });
+        if !is_outage {
+            ewma.fail(elapsed, now.into_std());
+            target.ewma.set(ewma);
         }
     }
 }

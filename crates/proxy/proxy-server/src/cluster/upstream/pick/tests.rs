@@ -172,6 +172,31 @@ fn peak_ewma_avoids_slow_and_failing_endpoints() {
     assert_eq!(counts(&upstream), [0, 1000]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn peak_ewma_uses_an_endpoint_as_soon_as_its_outage_ends() {
+    let cluster = cluster(&format!("{TWO}, balance: peak_ewma"));
+    let upstream = upstream(&cluster, None);
+    let second = Duration::from_secs(1);
+    let fail = |took| upstream.record_failure(1, AttemptOutcome::LocalFailure, || took);
+    let (_busy, target) = (upstream.endpoints[0].enter(), &upstream.endpoints[1]);
+
+    // The machine has rebooted, and resets a connection from before.
+    target.last_stalled.set(Some(Instant::now()));
+    tokio::time::advance(second).await;
+    fail(9 * second);
+    // It refuses connections until its application has started.
+    target.backoff.record(false);
+    fail(Duration::ZERO);
+    target.backoff.record(true);
+    assert_eq!(counts(&upstream), [0, 1000]);
+
+    upstream.record_response(1, 200, Instant::now());
+    target.backoff.record(false);
+    fail(Duration::ZERO);
+    target.backoff.record(true);
+    assert_eq!(counts(&upstream), [1000, 0], "a later refusal counts");
+}
+
 #[test]
 fn skips_an_endpoint_in_connect_backoff_if_there_are_others() {
     for balance in ["least_request", "round_robin", "ring_hash", "peak_ewma"] {
