@@ -33,7 +33,8 @@ pub(crate) struct TcpState {
     pub(crate) is_retransmitting: bool,
     /// The bytes that the peer has acknowledged so far.
     pub(crate) acknowledged: u64,
-    /// Whether the kernel doubles the time between its retransmissions or window probes.
+    /// Whether the kernel doubles the time between its retransmissions or window probes. A window
+    /// that closed on data in flight is left out, because there the kernel gives up after twice the limit.
     pub(crate) is_backing_off: bool,
 }
 
@@ -49,7 +50,7 @@ impl TcpState {
             probes: info.probes,
             is_retransmitting: info.retransmits > 0,
             acknowledged: info.bytes_acked,
-            is_backing_off: info.backoff > 0,
+            is_backing_off: info.backoff > 0 && (info.retransmits > 0 || info.in_flight == 0),
         })
     }
 
@@ -79,7 +80,9 @@ mod options {
         pub(super) probes: u8,
         pub(super) backoff: u8,
         _options: [u8; 3],
-        _timeouts_sizes_and_segments: [u32; 11],
+        _timeouts_and_sizes: [u32; 4],
+        pub(super) in_flight: u32,
+        _segments_and_times_sent: [u32; 6],
         pub(super) last_data_received_ms: u32,
         pub(super) last_ack_received_ms: u32,
         _metrics_and_pacing: [u32; 15],
