@@ -6,6 +6,7 @@ use std::sync::Arc;
 use lifecycle::Shutdown;
 use rpc::{Handler, Port, PortServer, Protocols};
 use tls::ServerStream;
+use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::disk::SimulatedDisk;
@@ -48,6 +49,10 @@ impl Machine {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
+        self.runtime().spawn(task)
+    }
+
+    pub(crate) fn runtime(&self) -> Handle {
         let world = World::current();
         let mut processes = world.processes.borrow_mut();
         let index = self.position(&processes).unwrap_or_else(|| {
@@ -55,7 +60,7 @@ impl Machine {
             processes.push(Process::new(self.0.clone()));
             processes.len() - 1
         });
-        processes[index].runtime.spawn(task)
+        processes[index].runtime.handle().clone()
     }
 
     /// Opens a port, and returns the task that serves it as [`rpc::serve`] would. Dropping that closes

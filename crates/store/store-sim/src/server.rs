@@ -10,6 +10,7 @@ use store_server::{
     Admission, DataKeyStore, Limits, Liveness, NodeDescription, PeerChannels, StoreServer,
 };
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::machine::Machine;
@@ -128,6 +129,9 @@ impl Server {
 
     /// Serves both ports and runs the background tasks, as a node does.
     pub fn serve(&mut self, stand_ins: StandIns) -> StoreServer {
+        // The server keeps the current runtime for its calls to the leader.
+        let runtime = self.host.machine.as_ref().map(Machine::runtime);
+        let _entered = runtime.as_ref().map(Handle::enter);
         let server = StoreServer::new(
             self.store.clone(),
             stand_ins.admission,
