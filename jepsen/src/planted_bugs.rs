@@ -34,7 +34,8 @@ const fn scenario(bug: Bug) -> (&'static str, &'static str) {
         Bug::ReusedLogIds
         | Bug::ForgottenRenewal
         | Bug::UnreachableLeader
-        | Bug::ForgottenElection => {
+        | Bug::ForgottenElection
+        | Bug::InheritedCommit => {
             panic!("only the simulation has the faults for this bug")
         }
     }

@@ -39,6 +39,8 @@ pub enum Bug {
     UnreachableLeader,
     /// A reverted candidate adopts a later vote for itself.
     ForgottenElection,
+    /// A follower trusts a commit position from before its leader's term.
+    InheritedCommit,
 }
 
 impl Bug {
@@ -84,6 +86,7 @@ impl Bug {
             Self::LostReceipt => "lost-receipt",
             Self::UnreachableLeader => "unreachable-leader",
             Self::ForgottenElection => "forgotten-election",
+            Self::InheritedCommit => "inherited-commit",
         }
     }
 }

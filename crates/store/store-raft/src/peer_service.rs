@@ -378,9 +378,14 @@ fn read_append(
 ) -> Result<AppendEntriesRequest<Types>, Status> {
     let vote = wire::vote_from_pb(message.vote.as_ref())?;
     links.received(vote.leader_id.node_id, &message);
-    let request = wire::append_from_pb(message)?;
+    let mut request = wire::append_from_pb(message)?;
     let ids = request.entries.iter().map(|entry| entry.log_id);
     leaders.check(&vote, request.leader_commit, ids.chain(request.prev_log_id))?;
+    // A reverted leader can pass on its predecessor's commit position without having those entries.
+    // openraft would count the leader's own entries at those indexes as applied.
+    if !planted::is(planted::Bug::InheritedCommit) {
+        (request.leader_commit).take_if(|commit| commit.leader_id < vote.leader_id);
+    }
     Ok(request)
 }
 

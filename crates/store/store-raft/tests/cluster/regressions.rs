@@ -40,6 +40,19 @@ fn a_node_that_adopts_a_forgotten_vote_is_detected() {
     }
 }
 
+#[test]
+fn a_follower_ignores_a_commit_position_that_its_leader_lacks() {
+    store_sim::test(async { assert!(ignores_an_inherited_commit().await) });
+}
+
+#[test]
+fn a_follower_that_trusts_an_inherited_commit_position_is_detected() {
+    store_sim::test(async {
+        planted::enable(Bug::InheritedCommit);
+        assert!(!ignores_an_inherited_commit().await);
+    });
+}
+
 /// The request whose rejection reminds a node of its forgotten election.
 #[derive(Clone, Copy)]
 enum Rejected {
@@ -100,9 +113,64 @@ async fn a_forgetful_node_keeps_running(rejected: Rejected) -> bool {
     wait_for(TIMEOUT, is_applied).await.is_some()
 }
 
+/// The new leader has heard that the next entry was committed, but has lost it and writes its own there.
+async fn ignores_an_inherited_commit() -> bool {
+    let mesh = settled_mesh().await;
+    let [old, new, follower] = leader_first(&mesh).await;
+    for peer in [old, new] {
+        peer.set_requests(follower, Flow::Held);
+    }
+    let status = follower.store.status();
+    let id = |leader: &Node, term, index| pb::LogId {
+        term,
+        node_id: id_of(leader).0,
+        index,
+    };
+    let (term, next) = (status.term + 1, status.last_log + 1);
+    let heartbeat = pb::AppendEntriesRequest {
+        vote: Some(pb::Vote {
+            term,
+            node_id: id_of(new).0,
+            committed: true,
+        }),
+        leader_commit: Some(id(old, status.term, next)),
+        ..Default::default()
+    };
+    let append = pb::AppendEntriesRequest {
+        vote: heartbeat.vote,
+        prev_log_id: Some(id(old, status.term, status.last_log)),
+        leader_commit: None,
+        entries: vec![pb::Entry {
+            log_id: Some(id(new, term, next)),
+            payload: Some(pb::entry::Payload::Blank(Default::default())),
+        }],
+    };
+    let mut client = RaftClient::new(follower.channel().await);
+    for message in [heartbeat, append] {
+        let request = request_to(follower, message);
+        // In a debug build, an assertion of openraft stops a follower that trusts the position.
+        if client.append_entries(request).await.is_err() {
+            return false;
+        }
+    }
+    let appended = async || Some(follower.store.status()).filter(|it| it.last_log == next);
+    until("the entry to arrive", appended).await.committed < next
+}
+
+fn request_to<T>(target: &Node, message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    for (key, value) in [
+        ("skein-mesh-id", MESH.to_string()),
+        ("skein-target-node-id", id_of(target).to_string()),
+    ] {
+        request.metadata_mut().insert(key, value.parse().unwrap());
+    }
+    request
+}
+
 /// Sends the request that `candidate` sent before its revert. The log ends in `log_term`.
 async fn vote_for(witness: &Node, candidate: &Node, term: u64, log_term: u64) {
-    let mut request = tonic::Request::new(pb::VoteRequest {
+    let message = pb::VoteRequest {
         vote: Some(pb::Vote {
             term,
             node_id: id_of(candidate).0,
@@ -114,13 +182,8 @@ async fn vote_for(witness: &Node, candidate: &Node, term: u64, log_term: u64) {
             index: witness.store.status().last_log,
         }),
         leadership_transfer: term == log_term + 1,
-    });
-    for (key, value) in [
-        ("skein-mesh-id", MESH.to_string()),
-        ("skein-target-node-id", id_of(witness).to_string()),
-    ] {
-        request.metadata_mut().insert(key, value.parse().unwrap());
-    }
+    };
+    let request = request_to(witness, message);
     let reply = RaftClient::new(witness.channel().await).vote(request).await;
     assert!(reply.unwrap().into_inner().vote_granted);
 }
