@@ -21,6 +21,7 @@ use crate::credentials::{Authenticator, Credentials};
 use crate::endpoint::Endpoint;
 use crate::endpoint_set::EndpointSet;
 use crate::error::{ClientError, Tried, is_retryable_read, reason, timeout_reason};
+use crate::identity::Refreshes;
 use crate::selection::{CallKind, Selection};
 
 /// Timeouts, TLS settings and credentials of a client.
@@ -58,6 +59,12 @@ pub struct Failover {
     pub skipped: Vec<Tried>,
 }
 
+#[derive(Debug, Clone)]
+struct Login {
+    trust_domain: TrustDomain,
+    refreshes: Arc<Refreshes>,
+}
+
 /// A client of one store cluster. Clones share the connections and the preferred endpoint.
 #[derive(Debug, Clone)]
 pub struct Client {
@@ -65,8 +72,7 @@ pub struct Client {
     last_failover: Arc<Mutex<Option<Failover>>>,
     options: ClientOptions,
     authenticator: Authenticator,
-    /// That of the login, if the client has one.
-    trust_domain: Option<TrustDomain>,
+    login: Option<Login>,
     /// What follows the members or renews a login. It is aborted when the last clone is dropped.
     _task: Option<Arc<JoinSet<()>>>,
 }
@@ -93,7 +99,7 @@ impl Client {
             last_failover: Arc::default(),
             authenticator: Authenticator::new(options.credentials.clone()),
             options,
-            trust_domain: None,
+            login: None,
             _task: None,
         })
     }
@@ -114,9 +120,12 @@ impl Client {
         }
     }
 
-    pub(crate) fn with_trust_domain(self, domain: TrustDomain) -> Self {
+    pub(crate) fn with_login(self, trust_domain: TrustDomain, refreshes: Arc<Refreshes>) -> Self {
         Self {
-            trust_domain: Some(domain),
+            login: Some(Login {
+                trust_domain,
+                refreshes,
+            }),
             ..self
         }
     }
@@ -124,8 +133,8 @@ impl Client {
     /// What identifies the mesh without a connection to it. Two clients of one mesh share a name.
     pub(crate) fn mesh_names(&self) -> Vec<Vec<u8>> {
         let cas = self.options.tls.as_ref().map(Dialer::ca_keys);
-        match (&self.trust_domain, cas) {
-            (Some(domain), _) => vec![domain.as_str().into()],
+        match (&self.login, cas) {
+            (Some(login), _) => vec![login.trust_domain.as_str().into()],
             (None, Some(cas @ [_, ..])) => cas.iter().map(|it| it.to_vec()).collect(),
             // The port that a service gets for its keys may change at each start.
             _ => Vec::from_iter(self.endpoints.order().map(|index| {
@@ -219,6 +228,7 @@ impl Client {
             kind,
             deadline,
             self.options.connect_timeout,
+            self.login.as_ref().map(|it| &*it.refreshes),
         )
     }
 
@@ -305,7 +315,8 @@ mod tests {
         assert_ne!(names("127.0.0.1:1", own), names("127.0.0.1:1", other));
         assert_eq!(names("127.0.0.1:1", None), names("127.0.0.1:2", None));
         assert_ne!(names("127.0.0.1:1", None), names("127.0.0.2:1", None));
-        let login = || client("127.0.0.1:1", own).with_trust_domain(TrustDomain::generate());
+        let login =
+            || client("127.0.0.1:1", own).with_login(TrustDomain::generate(), Arc::default());
         assert_ne!(login().mesh_names(), login().mesh_names());
     }
 

@@ -7,3 +7,4 @@ mod renewal;
 pub use contexts::{ContextName, Contexts, context_from_environment};
 pub use error::IdentityError;
 pub use renewal::Identity;
+pub(crate) use renewal::Refreshes;

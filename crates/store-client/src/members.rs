@@ -46,7 +46,8 @@ impl Client {
     pub fn follow_identity(self, identity: Arc<Identity>) -> Self {
         let client = self.for_background();
         let domain = identity.credentials().trust.trust_domain;
-        self.with_trust_domain(domain).with_task(async move {
+        let login = self.with_login(domain, identity.refreshes());
+        login.with_task(async move {
             if identity.has_fixed_endpoints() {
                 return identity.keep_fresh().await;
             }
@@ -62,7 +63,7 @@ impl Client {
                     };
                     let trusted = identity.credentials().trust.client_addresses().count();
                     if trusted < members.len() || last.as_ref() != Some(&members) {
-                        identity.request_refresh();
+                        identity.refreshes().request();
                     }
                     last = Some(members);
                 }

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::endpoint_set::EndpointSet;
 use crate::error::{Tried, timeout_reason};
+use crate::identity::Refreshes;
 use crate::probe::{Health, probe};
 
 /// How long a pending probe delays the endpoints after it. This is not a timeout: the probe
@@ -65,6 +66,8 @@ pub(crate) struct Selection<'a> {
     kind: CallKind,
     deadline: Instant,
     connect_timeout: Duration,
+    /// Those of the client's login, until the call has waited for one.
+    refreshes: Option<&'a Refreshes>,
     /// The preferred endpoint comes first.
     candidates: Vec<Candidate>,
     /// The deadline for finding a node with quorum; set once all endpoints are being probed.
@@ -79,6 +82,7 @@ impl<'a> Selection<'a> {
         kind: CallKind,
         deadline: Instant,
         connect_timeout: Duration,
+        refreshes: Option<&'a Refreshes>,
     ) -> Self {
         let unprobed = |index| Candidate {
             index,
@@ -94,6 +98,7 @@ impl<'a> Selection<'a> {
             kind,
             deadline,
             connect_timeout,
+            refreshes,
             candidates,
             quorum_by: None,
             sender,
@@ -121,9 +126,25 @@ impl<'a> Selection<'a> {
                         self.record(probed);
                     }
                 }
-                Step::GiveUp => return None,
+                Step::GiveUp => self.retry_refused().await?,
             }
         }
+    }
+
+    /// Waits for the login's next certificate if a server has refused this one, as after a CA
+    /// rotation. `None` if that gives no endpoint another chance.
+    async fn retry_refused(&mut self) -> Option<()> {
+        let is_refused =
+            |state: &State| matches!(state, State::Failed(reason) if tls::was_refused(reason));
+        self.find(is_refused)?;
+        let refresh = self.refreshes.take()?.next();
+        timeout_at(self.deadline, refresh).await.ok()?;
+        for candidate in &mut self.candidates {
+            if is_refused(&candidate.state) {
+                candidate.state = State::Unprobed;
+            }
+        }
+        Some(())
     }
 
     /// Records that the call failed at the endpoint `index`.

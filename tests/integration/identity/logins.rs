@@ -4,7 +4,11 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use crate::harness::{CommandOutput, Login, SecureMesh, https_get, until};
+use mesh_identity::CredentialsDir;
+use store_client::identity::Identity;
+use store_client::{Client, ClientOptions};
+
+use crate::harness::{CommandOutput, Login, SecureMesh, WAIT_TIMEOUT, https_get, until};
 
 #[track_caller]
 fn assert_error(result: CommandOutput, code: i32, expected: &str) {
@@ -101,4 +105,35 @@ fn a_login_outlives_its_root_until_it_is_revoked() {
     // The token predates the rotation, and replaces the revoked login.
     laptop.skein(&["login", &unused]).ok();
     laptop.skein(&["status"]).ok();
+}
+
+#[test]
+fn a_call_waits_for_the_renewal_of_a_certificate_whose_root_was_dropped() {
+    let mesh = SecureMesh::start(1);
+    let laptop = mesh.login("admin");
+    // Each runtime stands still between calls, so that no renewal runs ahead of them.
+    let [(writing, writer), (reading, reader)] = [(); 2].map(|()| {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().build().unwrap();
+        let _entered = runtime.enter();
+        let dir = CredentialsDir::new(laptop.credentials());
+        let context = Some("default".parse().unwrap());
+        let identity = Identity::load(dir, context, Vec::new(), WAIT_TIMEOUT).unwrap();
+        let options = ClientOptions {
+            deadline: WAIT_TIMEOUT,
+            tls: Some(identity.dialer()),
+            ..ClientOptions::default()
+        };
+        let client = Client::new(identity.endpoints(), options).unwrap();
+        (runtime, client.follow_identity(identity.into()))
+    });
+    mesh.skein(&["ca", "rotate", "--now", "--wait"]).ok();
+    let admin_port = mesh.nodes[0].address(9901);
+    until("the old certificate is refused", || {
+        https_get(admin_port, &laptop.credentials(), "/status").is_err()
+    });
+
+    writing.block_on(writer.keys().put("a", "1")).unwrap();
+    let read = reading.block_on(reader.keys().get("a")).unwrap();
+    assert_eq!(read.unwrap(), "1");
 }

@@ -33,8 +33,28 @@ pub struct Identity {
     /// The server that renewed the certificate last.
     responsive: Mutex<Option<HostPort>>,
     timeout: Duration,
-    /// Notified at each TLS handshake of the dialer.
-    handshake: Arc<Notify>,
+    refreshes: Arc<Refreshes>,
+}
+
+/// The signals between a client's calls and [`Identity::keep_fresh`].
+#[derive(Debug, Default)]
+pub(crate) struct Refreshes {
+    wanted: Notify,
+    done: Notify,
+}
+
+impl Refreshes {
+    /// Makes [`Identity::keep_fresh`] refresh within a second.
+    pub(crate) fn request(&self) {
+        self.wanted.notify_one();
+    }
+
+    /// Requests a refresh, and returns when one ends, whether or not it has succeeded.
+    pub(crate) async fn next(&self) {
+        let done = self.done.notified();
+        self.request();
+        done.await;
+    }
 }
 
 // Callers of 0.3 may rely on these, which parking_lot's locks do not provide.
@@ -60,7 +80,7 @@ impl Identity {
             endpoints,
             responsive: Mutex::default(),
             timeout,
-            handshake: Arc::default(),
+            refreshes: Arc::default(),
         })
     }
 
@@ -110,9 +130,9 @@ impl Identity {
     /// A dialer that follows each [`refresh`](Self::refresh).
     pub fn dialer(&self) -> Dialer {
         let credentials = Arc::clone(&self.credentials);
-        let handshake = Arc::clone(&self.handshake);
+        let refreshes = self.refreshes();
         let check = move |peer: &tls::PeerCertificate| {
-            handshake.notify_waiters();
+            refreshes.wanted.notify_waiters();
             let listing = credentials.lock().trust.check_server(peer);
             listing.map(drop).map_err(|error| error.to_string())
         };
@@ -168,9 +188,8 @@ impl Identity {
         !self.endpoints.is_empty()
     }
 
-    /// Makes [`Self::keep_fresh`] refresh within a second.
-    pub(crate) fn request_refresh(&self) {
-        self.handshake.notify_one();
+    pub(crate) fn refreshes(&self) -> Arc<Refreshes> {
+        Arc::clone(&self.refreshes)
     }
 
     pub(crate) async fn keep_fresh_and(&self, refreshed: impl Fn()) {
@@ -180,10 +199,12 @@ impl Identity {
             let pause = pause.clamp(REFRESH_INTERVAL_MIN, REFRESH_INTERVAL_MAX);
             sleep(REFRESH_INTERVAL_MIN).await;
             // A reconnect may mean that the servers have dropped the certificate's root.
-            let _ = timeout(pause - REFRESH_INTERVAL_MIN, self.handshake.notified()).await;
+            let wanted = self.refreshes.wanted.notified();
+            let _ = timeout(pause - REFRESH_INTERVAL_MIN, wanted).await;
             // The client's next call reports a lasting error.
             let _ = self.refresh().await;
             refreshed();
+            self.refreshes.done.notify_waiters();
         }
     }
 
