@@ -1,6 +1,6 @@
 //! The mapping between the keys below a prefix and one document, in both directions.
 //!
-//! [`flatten`] turns a document into keys. [`render`] turns keys into JSON, and [`parse`] into a
+//! [`flatten()`] turns a document into keys. [`render()`] turns keys into JSON, and [`parse()`] into a
 //! serde type. Keys are relative to the prefix, and `/` separates their levels.
 //!
 //! | keys | document |
@@ -8,7 +8,7 @@
 //! | `db/host` | `{"db": {"host": …}}` |
 //! | `db` or `db/` with a value, beside `db/host` | an error that names `db` |
 //! | an empty `db` beside `db/host`, or an empty `db/` | a folder, as some tools create them |
-//! | `a//b` | `{"a": {"": {"b": …}}}`; [`flatten`] refuses an empty name |
+//! | `a//b` | `{"a": {"": {"b": …}}}`; [`flatten()`] refuses an empty name |
 //! | a value that is not UTF-8 | an error, unless the type wants bytes or ignores the key |
 //! | a key that is not UTF-8 | omitted |
 //! | the key of a lock | omitted, by [`Encoding::includes`] |
