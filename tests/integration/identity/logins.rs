@@ -111,7 +111,7 @@ fn a_login_outlives_its_root_until_it_is_revoked() {
 fn a_call_waits_for_the_renewal_of_a_certificate_whose_root_was_dropped() {
     let mesh = SecureMesh::start(1);
     let laptop = mesh.login("admin");
-    // Each runtime stands still between calls, so that no renewal runs ahead of them.
+    // Each runtime runs only during a call, so the certificate is not renewed before it.
     let [(writing, writer), (reading, reader)] = [(); 2].map(|()| {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build().unwrap();
