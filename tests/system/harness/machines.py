@@ -10,6 +10,8 @@ from .hosts import Host
 from .isolation import is_isolated
 from .sandbox import Sandbox
 
+USER_ID = 1000
+
 
 class Bridge:
     """A /24 network. The check itself is on it, at `gateway`."""
@@ -51,6 +53,17 @@ class Machine(Host):
         self.ip(f"address add {self.address}/24 dev eth0")
         if not self.ip("route show default"):
             self.ip(f"route add default via {self.bridge.gateway}")
+
+    def drop_privileges(self) -> None:
+        """Runs all further commands as an ordinary user without capabilities, who owns the home directory."""
+        if Path("/proc/self/uid_map").read_text().split()[2] == "1":
+            # An ordinary user started the check, and is root only in its user namespace.
+            self.enter += ("unshare", f"--map-user={USER_ID}", f"--map-group={USER_ID}")
+        else:
+            os.chown(self.home, USER_ID, USER_ID)
+            self.enter += ("setpriv", f"--reuid={USER_ID}", f"--regid={USER_ID}", "--clear-groups", "--inh-caps=-all")
+        status = self.run("cat", "/proc/self/status")
+        check(f"Uid:\t{USER_ID}\t" in status and f"CapPrm:\t{0:016}" in status, f"{self.name} has privileges: {status}")
 
     def connect(self) -> None:
         self.bridge.box.ip(f"link set to-{self.name} master {Bridge.DEVICE} up")

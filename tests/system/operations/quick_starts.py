@@ -2,7 +2,7 @@
 # tier: ci
 # area: operations proxy tls services store imports
 # summary: The commands of the README, the quick starts and the Envoy and Istio guides, with the output that they show
-# needs: ip unshare nsenter curl openssl etcd etcdctl pebble pebble-challtestsrv
+# needs: ip unshare nsenter setpriv curl openssl etcd etcdctl pebble pebble-challtestsrv
 # takes: 1m
 # alone: the pages expect the founder to stay the leader, and a slow response counts as a gap
 """Follows each page in namespaces of its own, so that its addresses and ports need no replacement.
@@ -78,13 +78,15 @@ def follow_failover(terminal: Terminal, steps: list[Step]) -> None:
 
 
 def follow_readme(box: Sandbox) -> None:
-    """The leader fails silently, and no command is repeated."""
+    """The reader is not root, the leader fails silently, and no command is repeated."""
     build, *blocks = code_blocks(f"../{README}", {})
     check(all(it.startswith("cargo ") for it in build.splitlines()), "only cargo's commands may be left out")
     start, store, carry_on = map(prompted, blocks)
     check(len(start + store + carry_on) <= README_COMMANDS_MAX, "the README needs too many commands")
     bridge = Bridge(box)
     m1, m2, m3 = (Machine(bridge, number) for number in (1, 2, 3))
+    for machine in (m1, m2, m3):
+        machine.drop_privileges()
     reader = Reader([m1, m2, m3])
     reader.follow(start + store)
     until("one server may fail", lambda: "1 of 3 voters may fail" in m2.skein("status"))

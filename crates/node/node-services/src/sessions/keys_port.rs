@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use proxy_config::compiled::ResourceName;
 use proxy_server::Identified;
 use service_local::owner::{self, Client, Owner};
 use store_server::{is_key_path, rejection};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -39,6 +40,9 @@ const SEND_BUFFER_BYTES: usize = 16 << 10;
 
 /// The connections that wait for the services thread. Further ones are closed.
 const QUEUE_MAX: usize = 1024;
+
+/// The kernel's accept queue length.
+const BACKLOG: u32 = 1024;
 
 /// How long a refused client may stay to read the reason.
 const REFUSED_LIFETIME: Duration = Duration::from_secs(5);
@@ -101,17 +105,15 @@ impl KeysPort {
         );
     }
 
-    /// Opens the port once a Service needs it. It is the one below the proxy port, and so just as
-    /// privileged.
+    /// Opens the port once a Service needs it.
     async fn bind(&self, mut catalog: Catalog) -> Option<TcpListener> {
         let is_needed =
             |it: &Arc<ActiveConfig>| it.compiled.config.services.values().any(|it| it.keys);
         drop(catalog.active.wait_for(is_needed).await.ok()?);
-        let listeners = catalog.listeners.wait_for(|it| it.proxy_port.is_some());
-        let mut address = listeners.await.ok()?.proxy_port?;
-        address.set_port(address.port() - 1);
+        let listeners = catalog.listeners.wait_for(|open| open.keys_port.is_some());
+        let address = listeners.await.ok()?.keys_port?;
         loop {
-            let bound = TcpListener::bind(address).await.map_err(|error| {
+            let bound = listen(address).map_err(|error| {
                 format!("failed to open the keys port {address}: {error}; stop the process that holds it")
             });
             let state = bound.as_ref().map(|_| address).map_err(String::clone);
@@ -223,6 +225,16 @@ impl Connections {
             _ => Err(account::disabled(&relay.service)),
         }
     }
+}
+
+/// A Listener on `0.0.0.0` may have the same port. No other node can, because this one has the proxy
+/// port at the same address.
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.set_reuseport(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 async fn respond(

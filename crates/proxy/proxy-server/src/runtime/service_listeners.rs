@@ -17,6 +17,8 @@ pub struct ServiceListeners {
     pub service_port: Option<SocketAddr>,
     /// The HTTP proxy for local callers.
     pub proxy_port: Option<SocketAddr>,
+    /// Where the node serves the services' keys. The node binds it, with `SO_REUSEPORT`.
+    pub keys_port: Option<SocketAddr>,
     /// The loopback address of each service that can be called there. A service is omitted if it
     /// has not been opened, if none of its ports is bound, or if another process holds one and
     /// would receive its calls.

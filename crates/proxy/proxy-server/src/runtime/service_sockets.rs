@@ -158,6 +158,7 @@ impl ServiceSockets {
     pub(super) fn shared_ports(&self) -> SharedPorts {
         let outbound = self.bound.values().filter(|it| it.role.is_outbound());
         let ports = outbound.map(|it| it.bound.address.port());
+        let ports = ports.chain(self.status.keys_port.map(|keys| keys.port()));
         SharedPorts::new(ports.collect(), self.options.range.unused())
     }
 
@@ -294,7 +295,10 @@ impl Update<'_> {
             opened = self.open(address(UNPRIVILEGED_PROXY_PORT), outbound, role);
         }
         match opened {
-            Ok(bound) => self.status.proxy_port = Some(bound),
+            Ok(bound) => {
+                self.status.proxy_port = Some(bound);
+                self.status.keys_port = Some(keys_port(bound, options.bind));
+            }
             Err(error) => self.fail("the proxy port", describe(&error, "--service-range")),
         }
         let mut open = self.sockets.requested.clone();
@@ -410,6 +414,22 @@ impl Update<'_> {
     }
 }
 
+/// The port below the proxy port, or the one above if the service port takes that address. Both are
+/// as privileged as the proxy port. Running commands keep the address across a restart of the node,
+/// so it depends on the configured service port, and not on whether that could be bound.
+fn keys_port(proxy_port: SocketAddr, service_port: Option<SocketAddr>) -> SocketAddr {
+    let tcp = |address| BindAddress {
+        transport: Transport::Tcp,
+        address,
+    };
+    let below = SocketAddr::new(proxy_port.ip(), proxy_port.port() - 1);
+    if service_port.is_some_and(|service| tcp(service).overlaps(tcp(below))) {
+        SocketAddr::new(proxy_port.ip(), proxy_port.port() + 1)
+    } else {
+        below
+    }
+}
+
 /// The error, with a remedy that names the `setting` that the address comes from.
 fn describe(error: &BindError, setting: &str) -> String {
     match error {
@@ -434,5 +454,25 @@ fn log_new_errors(before: &[ServiceListenerError], now: &[ServiceListenerError])
     let mut errors = now.iter();
     if let Some(error) = errors.find(|it| !known.contains(&(&it.purpose, &it.message))) {
         tracing::warn!(%error, errors = now.len(), "failed to listen for service calls");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_keys_port_moves_only_if_the_service_port_takes_its_address() {
+        for (proxy, service, expected) in [
+            (PROXY_PORT, "0.0.0.0:7948", "127.77.0.1:948"),
+            (PROXY_PORT, "0.0.0.0:948", "127.77.0.1:950"),
+            (UNPRIVILEGED_PROXY_PORT, "0.0.0.0:7948", "127.77.0.1:7950"),
+            (UNPRIVILEGED_PROXY_PORT, "10.0.0.1:7948", "127.77.0.1:7948"),
+            (UNPRIVILEGED_PROXY_PORT, "[::]:7948", "127.77.0.1:7948"),
+            (UNPRIVILEGED_PROXY_PORT, "0.0.0.0:7950", "127.77.0.1:7948"),
+        ] {
+            let keys = keys_port(([127, 77, 0, 1], proxy).into(), service.parse().ok());
+            assert_eq!(keys.to_string(), expected, "{service}");
+        }
     }
 }
