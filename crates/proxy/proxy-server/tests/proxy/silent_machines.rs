@@ -11,7 +11,7 @@ use http_body_util::Full;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use parking_lot::Mutex;
-use socket2::{SockFilter, SockRef, Socket};
+use socket2::{SockRef, Socket};
 use testkit::eventually;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -24,6 +24,11 @@ use crate::harness::{
 };
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// A socket with this minimum TTL silently drops every packet, since the kernel sends with 64.
+/// Unlike a socket filter, the option needs no privilege.
+const DROP_ALL: u32 = 255;
+const ACCEPT_ALL: u32 = 0;
 
 /// An upstream for HTTP/1.1 and HTTP/2 that never responds to `/hold`, and can fall silent.
 struct Machine {
@@ -79,15 +84,14 @@ impl Machine {
 
     /// The kernel then drops the packets of its sockets without a response.
     fn fall_silent(&self) {
-        let drop_all = [SockFilter::new(0x06, 0, 0, 0)];
         for socket in &*self.sockets.lock() {
-            socket.attach_filter(&drop_all).unwrap();
+            socket.set_min_ttl_v4(DROP_ALL).unwrap();
         }
     }
 
     fn come_back(&self) {
         for socket in &*self.sockets.lock() {
-            socket.detach_filter().unwrap();
+            socket.set_min_ttl_v4(ACCEPT_ALL).unwrap();
         }
     }
 
@@ -190,9 +194,7 @@ async fn a_request_outlasts_the_silence_if_the_other_endpoint_refuses() {
     let mut held = accepted.recv().await.unwrap();
     read_request(&mut held, &mut Vec::new(), 0).await.unwrap();
     for socket in [&port, &*SockRef::from(&held)] {
-        socket
-            .attach_filter(&[SockFilter::new(0x06, 0, 0, 0)])
-            .unwrap();
+        socket.set_min_ttl_v4(DROP_ALL).unwrap();
     }
     let reachability = proxy.server.reachability();
     eventually("the endpoint to be unreachable", || {
@@ -202,7 +204,7 @@ async fn a_request_outlasts_the_silence_if_the_other_endpoint_refuses() {
     let mut byte = [0];
     let early = timeout(Duration::from_secs(3), client.stream.peek(&mut byte));
     assert!(early.await.is_err(), "the request left its endpoint");
-    SockRef::from(&held).detach_filter().unwrap();
+    SockRef::from(&held).set_min_ttl_v4(ACCEPT_ALL).unwrap();
     held.write_all(&ok("late")).await.unwrap();
     assert_eq!(late_response(&mut client).await.text(), "late");
 }
