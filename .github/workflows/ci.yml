@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # tests/compat builds earlier releases from their commits.
+          # tests/compat builds the latest release from its commit.
           fetch-depth: 0
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
@@ -28,4 +28,6 @@ jobs:
           init-shell: none
       # Git refuses a clone that belongs to another user.
       - run: chown -R root:root . "$HOME"
+      # The tests of full disks run as an ordinary user, and mount a tmpfs in a user namespace.
+      - run: echo 0 >/proc/sys/kernel/apparmor_restrict_unprivileged_userns
       - run: .ci/run
