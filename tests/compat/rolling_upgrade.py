@@ -17,6 +17,7 @@ import re
 import ssl
 import subprocess
 from functools import partial
+from typing import Any
 
 from harness.checks import check, check_equal, confirm, eventually, passed, until
 from harness.client import request
@@ -25,7 +26,7 @@ from harness.sandbox import sandbox
 from harness.traffic import Traffic
 from shop import HERE, SITE, Shop, check_policy, web_calls_api
 
-RELEASE = "0.5"
+RELEASE = "0.6"
 PAUSE_SECONDS = 0.1
 # So small that the agent gets a cell of its own.
 SMALL_CELLS = "--gossip-cell-size=2"
@@ -74,11 +75,11 @@ class Prices:
         self._put("prices/tea", "second")
         self.writes = Traffic("repeated writes", self._sync, PAUSE_SECONDS)
 
-    def check_repeat(self, *, is_recorded: bool) -> None:
+    def check_repeat(self) -> None:
         revision = self._put("prices/tea", "second")
         for server in self.shop.mesh.servers:
             history = server.json("kv", "history", "prices/tea")
-            check_equal(f"{server.name} lists a repeat", history["changes"][0]["revision"] == revision, is_recorded)
+            check(history["changes"][0]["revision"] != revision, f"{server.name} lists a repeated write")
 
     def flood(self) -> None:
         """Leaves a history that was dropped in part, which the release must then take over."""
@@ -129,6 +130,7 @@ class Upgrade:
         self.wait_for_services()
         self.mesh.server().apply("{ kind: Service, name: notes, keys: true }", "--wait")
         self.writer, self.prices = Writer(shop), Prices(shop)
+        self.last_version = self.history()[0]["version"]
         # The descriptor store carries these across the restart of their own node too.
         self.visitors = [
             Traffic(f"HTTPS requests to {node.name}", partial(self.serves, node, "/", "pages"), PAUSE_SECONDS)
@@ -166,7 +168,7 @@ class Upgrade:
             self.writer.check_copy(server)
             self.prices.check_hashes()
         eventually(f"the cluster version is {version}", lambda: self.is_at(version))
-        self.prices.check_repeat(is_recorded=downgrade)
+        self.prices.check_repeat()
         self.prices.check_hashes()
         passed(f"the servers had the same hash at each step to {version}")
         for agent in self.mesh.agents:
@@ -200,18 +202,33 @@ class Upgrade:
         self.mesh.wait_until_synced()
         self.wait_for_cell()
         self.wait_for_services()
-        edition = f"{node.name} runs {version}"
-        self.shop.publish(edition)
-        confirm(all(self.serves(it, "/edition", edition) for it in self.mesh.nodes), f"{edition}, and changes apply")
+        marker = f"{node.name} runs {version}"
+        self.shop.publish(marker)
+        confirm(all(self.serves(it, "/edition", marker) for it in self.mesh.nodes), f"{marker}, and changes apply")
         calls.finish()
-        self.check_keys_over_http(edition)
+        self.check_keys_over_http(marker)
 
     def check_keys_over_http(self, value: str) -> None:
-        """A node of this build passes over the servers of the release."""
-        has_server = any(it.program == "skein" for it in self.mesh.servers)
-        for node in (it for it in self.mesh.nodes if it.program == "skein"):
+        for node in self.mesh.nodes:
             output = node.host.run(self.shop.program, "run", "notes", "--", "sh", "-c", PUT_AND_GET, value)
-            check(output == value if has_server else "upgrade it" in output, f"keys on {node.name}: {output}")
+            check_equal(f"the key on {node.name}", output, value)
+
+    def history(self) -> list[dict[str, Any]]:
+        return self.mesh.server().json("config", "history")["versions"]
+
+    def check_no_migration(self) -> None:
+        """A mesh that the release created already has today's defaults."""
+        later = [it for it in self.history() if it["version"] > self.last_version]
+        check_equal("the versions that no client wrote", [it for it in later if it["author"] != "operator"], [])
+        confirm(len(later) == len(self.mesh.nodes), "the upgrade added no config version")
+
+    def check_edition_field(self) -> None:
+        """The release's command accepts both values, so the refusal is the server's."""
+        apply = (self.shop.program, "apply", "-f", "-", "--wait=60s")
+        self.shop.laptop.run(*apply, stdin="{kind: Defaults, edition: v0.5}")
+        older = self.shop.laptop.attempt(*apply, stdin="{kind: Defaults, edition: v0.4}")
+        check(older.returncode != 0 and "edition" in older.stderr, f"an older edition was not refused: {older}")
+        passed("`edition: v0.5` is accepted, and an older value is refused")
 
     def versions(self) -> dict[str, str]:
         return {it["name"]: it["version"] or "" for it in self.mesh.server().json("status")["nodes"]}
@@ -226,7 +243,7 @@ class Upgrade:
 
 def main() -> None:
     # Before the isolation, because a build needs the network.
-    previous = subprocess.check_output([HERE / "release", RELEASE], text=True).strip()
+    previous = subprocess.check_output([HERE / "release"], text=True).strip()
     os.environ["SKEIN_PREVIOUS"] = previous
     with sandbox(isolated=True) as box:
         version = ".".join(box.skein("--version").split()[1].split(".")[:2])
@@ -242,6 +259,8 @@ def main() -> None:
         upgrade.wait_for_cell()
         upgrade.replace_all("skein", version, downgrade=False)
         upgrade.prices.flood()
+        upgrade.check_no_migration()
+        upgrade.check_edition_field()
 
         shop.skein("downgrade", "validate", RELEASE)
         shop.skein("downgrade", "enable", RELEASE)

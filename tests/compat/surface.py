@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
 # tier: ci
 # area: compat
-# summary: Every command, flag, config field and metric of a release is still offered
-"""Compares this build with each tests/compat/*/surface.txt. With --record, writes that of the binary under test.
+# summary: Every command, flag, config field and metric of the latest release is still offered
+"""Compares this build with the latest release's surface.txt. With --record, writes that of the binary under test.
 
-A line of that file names places, and what each of them offers. A flag that ends in `=` requires a value, and a word
+removed.txt lists exactly what this build no longer offers.
+
+A line of either file names places, and what each of them offers. A flag that ends in `=` requires a value, and a word
 that begins with `=` is a keyword. Metrics are read from the manual, which `cargo test` compares with those of running
 nodes, because no single mesh exports them all.
 """
@@ -90,10 +92,8 @@ def page(docs: Path, name: str) -> str:
 
 
 def metrics(docs: Path) -> Iterator[Offer]:
-    current, aliases = page(docs, "metrics.md").split("## Deprecated aliases")
-    types = dict(re.findall(r"(?m)^\| `(\w+)` \| (counter|gauge|histogram) ", current))
-    types |= {alias: types[name] for alias, name in re.findall(r"(?m)^\| `(\w+)` \| `(\w+)`", aliases)}
-    return ((f"metric {kind}", name) for name, kind in types.items())
+    rows = re.findall(r"(?m)^\| `(\w+)` \| (counter|gauge|histogram) ", page(docs, "metrics.md"))
+    return ((f"metric {kind}", name) for name, kind in rows)
 
 
 def record(host: Host, docs: Path) -> None:
@@ -112,17 +112,26 @@ def record(host: Host, docs: Path) -> None:
     passed(f"recorded {path}")
 
 
-def compare(host: Host, path: Path) -> None:
+def read(path: Path) -> set[Offer]:
     lines = (line.split(": ") for line in path.read_text().splitlines())
-    recorded = {(place, item) for places, items in lines for place in places.split(", ") for item in items.split()}
+    return {(place, item) for places, items in lines for place in places.split(", ") for item in items.split()}
+
+
+def listing(offers: set[Offer]) -> str:
+    return "".join(f"\n  {place}: {item}" for place, item in sorted(offers))
+
+
+def compare(host: Host, path: Path) -> None:
+    release, recorded, removed = path.parent.name, read(path), read(HERE / "removed.txt")
     offered = {*config_fields(host), *metrics(ROOT / "docs")}
     for command in {place for place, _ in recorded if place.startswith("skein")}:
         listed = listed_flags(help_text(host, command))
         flags = (flag for place, flag in recorded if place == command)
         offered |= {(command, flag) for flag in flags if flag in listed or accepts(host, command, flag)}
-    missing = "".join(f"\n  {place}: {item}" for place, item in sorted(recorded - offered))
-    check(not missing, f"{path.parent.name} offered these, and this build does not:{missing}")
-    passed(f"all {len(recorded)} flags, config fields, keywords and metrics of {path.parent.name} are offered")
+    missing = recorded - offered
+    check(missing <= removed, f"{release} offered these, and this build does not:{listing(missing - removed)}")
+    check(removed <= missing, f"removed.txt lists these, which were not removed:{listing(removed - missing)}")
+    passed(f"{len(recorded - missing)} flags, config fields, keywords and metrics of {release} are still offered")
 
 
 def main() -> None:
@@ -133,10 +142,9 @@ def main() -> None:
         if options.record:
             record(box, options.record)
             return
-        paths = sorted(HERE.glob("*/surface.txt"))
-        check(paths, "no surface is recorded")
-        for path in paths:
-            compare(box, path)
+        paths = list(HERE.glob("*/surface.txt"))
+        check(len(paths) == 1, "only the latest release must have a surface.txt")
+        compare(box, paths[0])
 
 
 if __name__ == "__main__":

@@ -15,8 +15,6 @@ class Fault:
 
     # Whether a gate may stay shut until the repair.
     may_shut_gates = False
-    # Whether servers of the latest release cope with it, so that it can be present during an upgrade.
-    is_handled_by_release = True
 
     def __init__(self, bed: Testbed) -> None:
         self.bed = bed
@@ -40,7 +38,7 @@ class Fault:
 class DeletedLog(Fault):
     """A clean-up job deletes wal/ under a running server."""
 
-    may_shut_gates, is_handled_by_release = True, False
+    may_shut_gates = True
 
     def inject(self, victim: Server, watched: Server) -> None:
         super().inject(victim, watched)
@@ -72,7 +70,7 @@ class DeletedDirectory(DeletedLog):
 class BlockedClientPorts(Fault):
     """A firewall drops TCP 2379 on two servers."""
 
-    may_shut_gates, is_handled_by_release = True, False
+    may_shut_gates = True
     RULES = """table inet firewall {
         chain input {
             type filter hook input priority 0
@@ -138,8 +136,6 @@ class HungDisk(Fault):
 class Crashes(Fault):
     """The OOM killer ends a server just before the operator asks whether another can stop."""
 
-    is_handled_by_release = False
-
     def before_step(self, server: Server) -> None:
         if server is not self.victim and self.is_victim_a_member():
             self.victim.crash()
@@ -147,8 +143,6 @@ class Crashes(Fault):
 
 class HungBackupMount(Fault):
     """The network mount with every server's --snapshot-dir stops responding."""
-
-    is_handled_by_release = False
 
     def prepare(self) -> None:
         for server in self.bed.servers:

@@ -19,10 +19,7 @@ run throughout. A seed fixes the scenario, but not the timing. It fails if:
 The first rule cannot tell a learner from a voter. So in a third of the seeds, a stopped server stays down until the
 others have acknowledged a write.
 
-An upgrade starts from the latest release, whose gates notice neither a deleted log, a blocked client port nor a server
-that is loading after a crash, and which a hung backup mount can stop. No new binary can change that, so these faults
-are not drawn for an upgrade. All rules still apply: each restarted server runs the new binary, and must hold the
-operator back by itself. `tests/compat/release` provides the release's binary.
+An upgrade starts from the latest release, whose binary `tests/compat/release` provides.
 """
 
 import argparse
@@ -41,10 +38,9 @@ from runbook import Runbook
 from scenario import Scenario, draw
 from testbed import Testbed, report
 
-RELEASE = "0.5"
 # Restarts with no fault, a deleted log, blocked client ports, crashes and a hung mount; upgrades without systemd and
 # with a dead machine; replacements with a deleted directory and a hung disk.
-DEFAULT_SEEDS = (15, 2, 22, 46, 54, 25, 7, 62, 35)
+DEFAULT_SEEDS = (15, 2, 22, 46, 54, 25, 12, 62, 35)
 # No gate can know of a fault at once. The manual allows 5 s for a stall, which is the longest.
 FAULT_AGE_SECONDS = 8
 
@@ -98,7 +94,7 @@ def main() -> None:
         return print(*(f"seed {seed}: {scenario}" for seed, scenario in scenarios.items()), sep="\n")
     if any(it.procedure == "upgrade" for it in scenarios.values()):
         # Before the isolation, because a build needs the network.
-        release = subprocess.check_output([ROOT / "tests/compat/release", RELEASE], text=True)
+        release = subprocess.check_output([ROOT / "tests/compat/release"], text=True)
         os.environ["SKEIN_PREVIOUS"] = release.strip()
     failed = []
     for seed, scenario in scenarios.items():

@@ -34,6 +34,6 @@ class Scenario:
 def draw(seed: int) -> Scenario:
     rng = random.Random(seed)
     procedure = rng.choice(PROCEDURES)
-    fault = rng.choice([name for name, it in FAULTS.items() if it.is_handled_by_release or procedure != "upgrade"])
+    fault = rng.choice(list(FAULTS))
     watched, victim = rng.sample(range(3), 2)
     return Scenario(procedure, fault, rng.choice(GATES), watched, victim, stays_down=rng.random() < 1 / 3)
