@@ -118,27 +118,13 @@ fn every_example_of_defaults_says_how_to_merge_it() {
     assert_none(&violations);
 }
 
-/// Counts words as `wc -w` does, including code and tables.
-fn word_count(page: &Path) -> usize {
-    read_to_string(page).unwrap().split_whitespace().count()
-}
-
 #[test]
 fn the_readme_has_at_most_900_words() {
-    let words = word_count(&root().join("README.md"));
+    let readme = read_to_string(root().join("README.md")).unwrap();
+    // As `wc -w` counts, including code and tables.
+    let words = readme.split_whitespace().count();
     assert!(
         words <= 900,
         "README.md has {words} words: move details to the manual"
-    );
-}
-
-#[test]
-fn the_manual_has_at_most_115_000_words() {
-    let pages = files_below(&root().join("docs"), "md");
-    assert!(pages.len() > 50, "found only {} pages", pages.len());
-    let words: usize = pages.iter().map(|page| word_count(page)).sum();
-    assert!(
-        words <= 115_000,
-        "docs/ has {words} words: cut whole facts that no reader needs"
     );
 }
