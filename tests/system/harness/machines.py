@@ -33,7 +33,7 @@ class Machine(Host):
         name, box = name or f"m{number}", bridge.box
         super().__init__(name, box.home / name, box.environment)
         self.bridge = bridge
-        hold = f"echo {name} > /proc/sys/kernel/hostname && echo created && exec sleep infinity"
+        hold = f"hostname {name} && echo created && exec sleep infinity"
         holder = box.start(f"{name}-namespaces", "unshare", "--net", "--uts", "sh", "-c", hold)
         holder.wait_for("created")
         self._namespace = Path(f"/proc/{holder.pid}/ns/net")
