@@ -8,6 +8,8 @@
 #[cfg(test)]
 mod determinism_tests;
 pub(crate) mod digest;
+#[cfg(test)]
+mod recorded_logs_tests;
 pub(crate) mod repair;
 pub(crate) mod rounds;
 
