@@ -8,7 +8,7 @@ use std::process::Command;
 
 use clap::Parser;
 use lifecycle::ShutdownTrigger;
-use model::{KEY_POLICY_PREFIX, Version};
+use model::KEY_POLICY_PREFIX;
 use store_client::etcdserverpb::PutRequest;
 use store_client::etcdserverpb::kv_client::KvClient;
 use store_client::{Client, ClientError, ClientOptions};
@@ -31,9 +31,6 @@ struct Arguments {
     /// Send no write ids, like etcd's clients
     #[arg(long)]
     plain: bool,
-    /// At 0.4, no write has an id
-    #[arg(long, default_value_t = Version::CURRENT)]
-    cluster_version: Version,
     /// Keep this many earlier versions of each key, with a KeyPolicy
     #[arg(long)]
     history: Option<u32>,
@@ -65,7 +62,7 @@ async fn main() -> anyhow::Result<()> {
             .collect::<Result<(), _>>()?);
     }
     let (dir, (_trigger, shutdown)) = (tempfile::tempdir()?, ShutdownTrigger::new());
-    let members = servers::start(dir.path(), arguments.cluster_version, &shutdown).await?;
+    let members = servers::start(dir.path(), &shutdown).await?;
     let mut clients = Command::new(std::env::current_exe()?);
     clients.args(std::env::args_os().skip(1)).args([
         "--endpoint",

@@ -16,18 +16,13 @@ use store_server::{
 use tokio::net::TcpListener;
 
 /// Stands in for gossip, admission and the data keys.
-struct Node(Version);
+struct Node;
 
 /// Returns the members, of which the first leads.
-pub(crate) async fn start(
-    dir: &Path,
-    version: Version,
-    shutdown: &Shutdown,
-) -> anyhow::Result<Vec<Member>> {
-    let (mut stores, mut members, node) = (Vec::new(), Vec::new(), Arc::new(Node(version)));
+pub(crate) async fn start(dir: &Path, shutdown: &Shutdown) -> anyhow::Result<Vec<Member>> {
+    let (mut stores, mut members, node) = (Vec::new(), Vec::new(), Arc::new(Node));
     for name in ["n1", "n2", "n3"] {
         let mut config = StoreConfig::new(DataDir::open(dir.join(name))?);
-        config.version = version;
         // valgrind pauses a program while it translates new code.
         config.timings.election_min *= 10;
         config.timings.election_max *= 10;
@@ -79,7 +74,7 @@ pub(crate) async fn start(
     for store in &stores {
         store
             .images()
-            .wait_for(|image| image.cluster_version() == version)
+            .wait_for(|image| image.cluster_version() == Version::CURRENT)
             .await?;
     }
     let leader = stores[0].status().leader.map(|it| it.id);
@@ -93,7 +88,7 @@ impl Liveness for Node {
     }
 
     fn version(&self, _: NodeId) -> Option<Version> {
-        Some(self.0)
+        Some(Version::CURRENT)
     }
 }
 

@@ -3,8 +3,8 @@
 use std::hint::black_box;
 
 use clap::Parser;
-use model::KEY_POLICY_PREFIX;
-use store_mvcc::{Command, KeyRange, KeysOp, Machine, Proposal, PutOp, SetVersionOp};
+use model::{KEY_POLICY_PREFIX, Version};
+use store_mvcc::{Command, KeyRange, Machine, Proposal, PutOp, SetVersionOp};
 
 const VERSIONS: usize = 10;
 
@@ -21,7 +21,7 @@ fn main() -> anyhow::Result<()> {
     let key = |number: usize| format!("bench/{:07}", number % keys);
     let setup = [
         Command::SetClusterVersion(SetVersionOp {
-            version: KeysOp::SINCE,
+            version: Version::CURRENT,
             downgrade: false,
         }),
         Command::Put(PutOp::new(

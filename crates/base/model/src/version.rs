@@ -23,6 +23,9 @@ pub struct ParseVersionError(String);
 impl Version {
     /// The first release. Data that carries no version belongs to it.
     pub const FIRST: Self = Self { major: 0, minor: 1 };
+    /// The oldest cluster version at which clients can write. Every feature up to this version can
+    /// therefore be proposed without a check.
+    pub const FLOOR: Self = Self { major: 0, minor: 6 };
     /// The version of this build.
     pub const CURRENT: Self = Self {
         major: number(env!("CARGO_PKG_VERSION_MAJOR")),
@@ -115,5 +118,10 @@ mod tests {
     fn the_current_version_is_the_package_version() {
         assert_eq!(version(env!("CARGO_PKG_VERSION")), Version::CURRENT);
         assert!(Version::FIRST <= Version::CURRENT);
+    }
+
+    #[test]
+    fn the_floor_allows_a_rolling_upgrade_from_the_previous_version() {
+        assert!(Some(Version::FLOOR) <= Version::CURRENT.previous());
     }
 }

@@ -162,7 +162,7 @@ impl NodeIdentity {
             "dead agents",
             reaper::run(authority.clone(), gossip.peers(), limit),
         );
-        let cells = assigner::run(authority.clone(), gossip.peers(), options.fleet.cell_size());
+        let cells = assigner::run(authority.clone(), options.fleet.cell_size());
         tasks.spawn("cell assigner", cells);
         tasks.spawn("orphaned instances", orphans::run(authority.clone()));
         authority

@@ -286,14 +286,6 @@ impl Proposal {
         }
     }
 
-    /// The oldest version that can apply this proposal.
-    pub fn since(&self) -> Version {
-        match self.history {
-            Some(_) => self.command.since().max(HistoryOp::SINCE),
-            None => self.command.since(),
-        }
-    }
-
     /// A proposal by Skein itself, without a config guard. It bypasses permission checks.
     pub fn internal(command: Command) -> Self {
         Self {
@@ -421,7 +413,8 @@ impl Command {
         }
     }
 
-    /// The version that introduced this command. Update this when adding a command or a field.
+    /// The version that this command needs, if that is above [`Version::FLOOR`]. Update this when
+    /// adding a command or a field.
     pub fn since(&self) -> Version {
         match self {
             Self::Put(_)
@@ -432,8 +425,8 @@ impl Command {
             | Self::Revoke { .. }
             | Self::KeepAlive(_)
             | Self::Tick(_)
-            | Self::Auth(_) => Version::FIRST,
-            Self::Import(_) => ImportOp::SINCE,
+            | Self::Auth(_)
+            | Self::Import(_) => Version::FIRST,
             // Older members must stop when the cluster version passes theirs.
             Self::SetClusterVersion(op) => op.version,
         }

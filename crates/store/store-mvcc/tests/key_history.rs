@@ -249,12 +249,16 @@ impl Run {
             }
             Step::Erase(key) => self.erase_all(key),
             Step::ErasePut(key, back) => self.erase_put(key, back),
-            Step::Downgrade if image.cluster_version() < Version::CURRENT => {}
-            Step::Downgrade => {
-                self.set_version(KeysOp::SINCE, true);
-                self.set_version(KeysOp::SINCE, false);
-            }
+            Step::Downgrade => self.downgrade_to(5),
             Step::Upgrade => self.set_version(Version::CURRENT, false),
+        }
+    }
+
+    /// Goes down to 0.`minor`, one version at a time.
+    fn downgrade_to(&mut self, minor: u16) {
+        for minor in (minor..self.machine.image().cluster_version().minor).rev() {
+            self.set_version(Version { major: 0, minor }, true);
+            self.set_version(Version { major: 0, minor }, false);
         }
     }
 
@@ -333,7 +337,8 @@ impl Run {
             self.transact(half.iter().map(put).collect());
             self.compact(self.machine.meta().revision);
             while self.shrink(FLOOR) {}
-            assert!(self.machine.image().key_history_bytes() <= FLOOR);
+            let image = self.machine.image();
+            assert!(image.key_history_bytes() <= FLOOR || image.cluster_version() < Version::FLOOR);
         }
         if flood.is_deleted {
             let delete = |key| Op::Delete(DeleteOp::new(KeyRange::key(key)));
@@ -345,7 +350,11 @@ impl Run {
     fn shrink(&mut self, target: u64) -> bool {
         let image = self.machine.image();
         let history = image.key_history();
-        let step = history.plan_shrinking(target, image.cluster_version());
+        // The leader plans nothing below the floor.
+        if image.cluster_version() < Version::FLOOR {
+            return false;
+        }
+        let step = history.plan_shrinking(target);
         assert_eq!(step.is_some(), image.key_history_bytes() > target);
         let Some(step) = step else {
             return false;

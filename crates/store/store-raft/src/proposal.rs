@@ -204,7 +204,7 @@ impl Proposer {
         let queued = Queued {
             encoded,
             size,
-            since: proposal.since(),
+            since: proposal.command.since(),
             claimed: claimed.clone(),
             responder,
         };

@@ -7,7 +7,7 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use model::{ALARM_PREFIX, Version};
+use model::ALARM_PREFIX;
 use store_api::errors;
 use store_api::etcdserverpb::{AlarmMember, AlarmType};
 use store_api::verdict::Proposed;
@@ -16,8 +16,6 @@ use tonic::Status;
 
 use crate::request::response::auth_error;
 
-/// The first version with alarms. An older leader would neither store nor enforce one.
-const SINCE: Version = Version { major: 0, minor: 2 };
 /// The limit of active alarms. It is needed because alarms bypass the quota.
 const ALARMS_MAX: usize = 256;
 
@@ -29,23 +27,8 @@ pub(crate) fn active(image: &Image) -> impl Iterator<Item = AlarmMember> {
 }
 
 /// The command that raises `alarm`.
-///
-/// # Errors
-/// `FailedPrecondition` while the cluster has members that do not support alarms.
-pub(crate) fn activate(image: &Image, alarm: AlarmMember) -> Result<Command, Status> {
-    check_version(image)?;
-    Ok(Command::Put(PutOp::new(key(alarm), Bytes::new())))
-}
-
-fn check_version(image: &Image) -> Result<(), Status> {
-    let mesh = image.cluster_version();
-    if mesh < SINCE {
-        return Err(Status::failed_precondition(format!(
-            "skein: raising an alarm needs every node at version {SINCE} or newer; the cluster \
-             version is {mesh}: finish the upgrade first"
-        )));
-    }
-    Ok(())
+pub(crate) fn activate(alarm: AlarmMember) -> Command {
+    Command::Put(PutOp::new(key(alarm), Bytes::new()))
 }
 
 /// The command that clears `alarm`, if it is active.
@@ -76,14 +59,7 @@ pub(crate) fn check_write(image: &Image, caller: &Caller, command: &Command) -> 
         let raises = matches!(command, Command::Put(_));
         let is_full = raises && active(image).count() >= ALARMS_MAX;
         let denied = image.auth().check_root(caller).map_err(auth_error).err();
-        let too_early = || check_version(image).err().filter(|_| raises);
-        denied.or_else(too_early).or_else(|| is_full.then(too_many))
-    } else if matches!(command, Command::SetClusterVersion(op) if op.version < SINCE) {
-        // An older leader could not clear the alarm.
-        let text = "skein: clear the alarms before the downgrade, with `etcdctl alarm disarm`";
-        active(image)
-            .next()
-            .map(|_| Status::failed_precondition(text))
+        denied.or_else(|| is_full.then(too_many))
     } else if !image.has_alarms() {
         None
     } else {
@@ -148,7 +124,7 @@ fn parse(bytes: &[u8]) -> Option<AlarmMember> {
 
 #[cfg(test)]
 mod tests {
-    use store_mvcc::{Machine, Proposal, SetVersionOp};
+    use store_mvcc::{Machine, Proposal};
 
     use super::*;
 
@@ -171,25 +147,12 @@ mod tests {
     fn limits_active_alarms_and_allows_clearing_them() {
         let mut machine = Machine::new();
         let raise = |id| Command::Put(PutOp::new(key(no_space(id)), ""));
-        let set_version =
-            |version, downgrade| Command::SetClusterVersion(SetVersionOp { version, downgrade });
-        assert!(check_write(&machine.image(), &Caller::Anonymous, &raise(0)).is_err());
-        let upgraded = machine.apply(&Proposal::internal(set_version(SINCE, false)));
-        upgraded.result.unwrap();
         for id in 0..ALARMS_MAX as u64 {
             check_write(&machine.image(), &Caller::Anonymous, &raise(id)).unwrap();
             machine.apply(&Proposal::new(raise(id)));
         }
         let image = machine.image();
         assert!(check_write(&image, &Caller::Anonymous, &raise(u64::MAX)).is_err());
-        assert!(
-            check_write(
-                &image,
-                &Caller::Anonymous,
-                &set_version(Version::FIRST, true)
-            )
-            .is_err()
-        );
         let clear = deactivate(&image, no_space(3)).unwrap();
         check_write(&image, &Caller::Anonymous, &clear).unwrap();
         assert_eq!(deactivate(&image, no_space(u64::MAX)), None);
@@ -218,11 +181,5 @@ mod tests {
             let rebuilt = Image::from_key_values(image.meta(), image.key_values().cloned(), []);
             assert_eq!(rebuilt.unwrap(), image);
         }
-    }
-
-    #[test]
-    fn alarms_need_cluster_version_0_2() {
-        let refused = activate(&Image::default(), no_space(1)).unwrap_err();
-        assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
     }
 }

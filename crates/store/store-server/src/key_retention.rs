@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lifecycle::Shutdown;
-use model::ConfigRevision;
+use model::{ConfigRevision, Version};
 use store_mvcc::{
     Command, HistoryScope, Image, KeyHistory, KeyPolicy, KeysOp, Proposal, Shrinking, TxnOp,
     printable,
@@ -48,9 +48,10 @@ pub(crate) async fn run(
             () = shutdown.requested() => return,
             () = sleep(INTERVAL) => {}
         }
-        if store.check_image(|image| image.key_history().scopes().is_empty())
-            || store.status().role != Role::Leader
-        {
+        let is_idle = |image: &Image| {
+            image.key_history().scopes().is_empty() || image.cluster_version() < Version::FLOOR
+        };
+        if store.check_image(is_idle) || store.status().role != Role::Leader {
             continue;
         }
         if last_expiry.elapsed() >= EXPIRY_INTERVAL {
@@ -115,7 +116,7 @@ impl Reported {
 async fn shrink(store: &Store, target: u64) -> Option<Shrinking> {
     let image = store.image();
     let guard = image.config_revision();
-    let plan = move || (image.key_history()).plan_shrinking(target, image.cluster_version());
+    let plan = move || image.key_history().plan_shrinking(target);
     let step = host::spawn_blocking(plan).await.ok()??;
     commit(store, step.op.clone(), guard).await.then_some(step)
 }
@@ -244,7 +245,7 @@ mod tests {
             machine.apply(&proposal).result.unwrap();
         };
         apply(Command::SetClusterVersion(SetVersionOp {
-            version: KeysOp::SINCE,
+            version: Version::CURRENT,
             downgrade: false,
         }));
         for (index, prefix) in prefixes.iter().enumerate() {

@@ -6,6 +6,7 @@
 use std::time::{Duration, SystemTime};
 
 use lifecycle::Shutdown;
+use model::Version;
 use store_mvcc::{Caller, Command, Image, TxnOp};
 use store_raft::{Store, SuspectedLoss, revision_after_loss, revision_at};
 use tonic::Status;
@@ -91,7 +92,8 @@ fn skip_for_claim(image: &Image, seen: i64, now: SystemTime) -> Option<TxnOp> {
 }
 
 fn skip_unless_covered(image: &Image, covered_from: i64, now: SystemTime) -> Option<TxnOp> {
-    (image.cluster_version() >= Image::SKIPS_SINCE && image.last_skip() < covered_from)
+    // The leader does not hold back internal writes, and old rules apply a skip as a plain write.
+    (image.cluster_version() >= Version::FLOOR && image.last_skip() < covered_from)
         .then(|| TxnOp::skip(revision_after_loss(image.revision(), now), covered_from))
 }
 
@@ -110,7 +112,7 @@ mod tests {
         let mut machine = Machine::new();
         assert_eq!(skip_for_claim(&machine.image(), i64::MAX, at(1)), None);
         let upgrade = Command::SetClusterVersion(SetVersionOp {
-            version: Image::SKIPS_SINCE,
+            version: Version::FLOOR,
             downgrade: false,
         });
         machine.apply(&Proposal::internal(upgrade)).result.unwrap();

@@ -19,9 +19,7 @@ use std::time::Duration;
 
 use store_api::verdict::Proposed;
 use store_api::{errors, write_id};
-use store_mvcc::{
-    Caller, Command, HistoryOp, Image, Outcome, Proposal, ProposalId, touches_config,
-};
+use store_mvcc::{Caller, Command, Image, Outcome, Proposal, ProposalId, touches_config};
 use store_raft::{Leader, ProposeError, RaftStatus, ReadError, Role, Store, validate_proposal};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -145,11 +143,6 @@ impl Writer {
         self.inner.policies.clone()
     }
 
-    /// A new cluster counts as 0.1 for a moment, until its members have agreed on a version.
-    pub(crate) async fn wait_for_cluster_version(&self) {
-        admission_queue::wait_for_cluster_version(&self.inner.store).await;
-    }
-
     /// Subscribes to this node's Raft status.
     pub(crate) fn status(&self) -> watch::Receiver<RaftStatus> {
         self.inner.store.status_watch()
@@ -195,9 +188,9 @@ impl Writer {
         self.submit_limited(&mut write, TxnLimit::Internal).await
     }
 
-    /// The context of an etcd client's command, if it changes config and the leader can read one.
+    /// The context of an etcd client's command, if it changes config.
     pub(crate) fn context_of(&self, command: &Command, call: &Extensions) -> Option<ChangeContext> {
-        if !touches_config(command) || self.local_image().cluster_version() < HistoryOp::SINCE {
+        if !touches_config(command) {
             return None;
         }
         self.inner.admission_queue.context_of(call)
@@ -376,8 +369,6 @@ impl Writer {
         id: Option<ProposalId>,
     ) -> Result<Outcome, WriteError> {
         let store = &self.inner.store;
-        self.inner.versions.initialize().await;
-        internal::check_version(&store.image()).map_err(WriteError::Final)?;
         check_writable(&store.image(), &Caller::Internal, &command)?;
         Ok(store
             .propose(&Proposal {
@@ -401,6 +392,7 @@ impl Writer {
             limits,
             ..
         } = &*self.inner;
+        versions.wait_for_floor(&proposal.command).await?;
         // Only the leader decides these.
         (proposal.config_guard, proposal.history) = (None, None);
         let needs_check = store.check_image(|image| {
@@ -411,9 +403,6 @@ impl Writer {
         let command = proposal.command;
         proposal.command = store.check_image(|image| lease_clock.stamp(command, image, limits));
         let (caller, command) = (&proposal.caller, &proposal.command);
-        if matches!(command, Command::Import(_)) {
-            Box::pin(versions.initialize()).await;
-        }
         versions.check_command(command).map_err(WriteError::Final)?;
         let alarms = match &context {
             // Like a read, a rollback is blocked by `CORRUPT` but not by `NOSPACE`.
@@ -440,14 +429,13 @@ impl Writer {
                 }
                 _ => {
                     quota.check(command).map_err(WriteError::Final)?;
-                    proposal.history = internal::hide_history(store, command).map(Box::new);
+                    proposal.history = internal::hide_history(command).map(Box::new);
                     store.propose(&proposal).await?
                 }
             },
             Route::Direct | Route::Admission => {
                 internal::check_deletes(&store.image(), command)
                     .map_err(|error| WriteError::Final(error.to_status()))?;
-                Box::pin(versions.initialize()).await;
                 let queue = &self.inner.admission_queue;
                 Box::pin(queue.run(store, quota, *proposal, context)).await?
             }

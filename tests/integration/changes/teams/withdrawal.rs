@@ -71,8 +71,10 @@ fn the_user_of_a_withdrawn_cluster_learns_the_cause_and_does_not_block_its_delet
     assert!(doctor.contains(listed), "{doctor}");
     assert!(!doctor.contains("the application"), "{doctor}");
     assert!(!pay.run("doctor").stdout.contains("blog"));
-    let validate = mesh.skein(&words("downgrade validate 0.5"));
-    assert_reports(validate, 3, "withdrawn_namespaces");
+    // The previous release knows withdrawals.
+    let previous = model::Version::CURRENT.previous().unwrap();
+    mesh.skein(&words(&format!("downgrade validate {previous}")))
+        .ok();
 
     // The owner's own route still protects the Cluster.
     sync(&cluster("nodes: {tier: edge}")).ok();

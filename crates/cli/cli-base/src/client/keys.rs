@@ -98,7 +98,6 @@ pub async fn commit(
         let response = client(channel).commit(request.clone()).await?;
         Ok(AnnotatedCommitResponse {
             revision: response.into_inner().revision,
-            needs_upgrade: !message.is_empty(),
             keys_without_history: 0,
         })
     };

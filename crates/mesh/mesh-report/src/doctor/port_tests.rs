@@ -5,11 +5,11 @@ use super::*;
 use crate::report::{Dial, Port};
 use crate::view::Outcome;
 
-/// Three servers of this version, in these zones.
+/// Three servers in these zones.
 fn mesh(zones: [&str; 3]) -> Facts {
     let mut facts = healthy();
     for (node, zone) in facts.nodes.iter_mut().zip(zones) {
-        (node.version, node.zone) = ("0.6.0".to_owned(), zone.to_owned());
+        node.zone = zone.to_owned();
     }
     facts
 }
@@ -74,7 +74,6 @@ fn the_doctor_fails_if_no_client_port_is_reached_but_the_voters_still_count() {
         change(&mut facts.nodes);
         nodes_with_findings(&closed(facts)).is_empty()
     };
-    assert!(passes(|nodes| nodes[0].version = "0.5.0".to_owned()));
     assert!(passes(|nodes| {
         for node in nodes {
             node.has_loopback_client_port = true;
@@ -126,10 +125,10 @@ fn one_node_that_reaches_a_client_port_is_enough() {
 }
 
 #[test]
-fn no_server_dials_a_loopback_client_port_or_that_of_an_older_server() {
+fn no_server_dials_a_loopback_client_port() {
     let mut facts = mesh([""; 3]);
     facts.nodes[0].has_loopback_client_port = true;
-    facts.nodes[1].version = "0.5.0".to_owned();
+    facts.nodes[1].has_loopback_client_port = true;
     let targets = plan_dials(&facts.nodes, 0).into_values().flatten();
     let targets = targets.filter(|it| it.port == Port::Client);
     assert_eq!(Vec::from_iter(targets.map(|it| it.node)), ["n3", "n3"]);

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::Version;
-
 use super::check::{Check, failure_if};
 use super::facts::{Facts, NodeFacts, NodeRole};
 use crate::problem::Code;
@@ -14,8 +12,6 @@ use crate::view::Outcome;
 const DIALERS_MAX: usize = 8;
 /// The most service ports that a server dials in an agent's place. A node dials 64 ports at most.
 const STAND_IN_MAX: usize = 40;
-/// The first version that must respond on its client port to count as a voter.
-const CLIENT_PORT_SINCE: Version = Version { major: 0, minor: 6 };
 
 /// The ports that each node should dial. Where more than eight nodes need a port, `rotation`
 /// selects among them.
@@ -60,17 +56,10 @@ fn needs(from: &NodeFacts, to: &NodeFacts, port: Port) -> bool {
     match port {
         Port::Peer => !roles.contains(&NodeRole::Agent) && roles.contains(&NodeRole::Voter),
         Port::Client if to.role == NodeRole::Agent => false,
-        Port::Client if from.role == NodeRole::Agent => true,
-        Port::Client => !to.has_loopback_client_port && (from.has_instances || is_judged(to)),
+        Port::Client => from.role == NodeRole::Agent || !to.has_loopback_client_port,
         Port::Service => to.has_instances,
         Port::Gossip => true,
     }
-}
-
-/// Whether the client port of this node decides whether it works as a server.
-fn is_judged(node: &NodeFacts) -> bool {
-    let is_recent = |version: Version| version >= CLIENT_PORT_SINCE;
-    !node.has_loopback_client_port && node.version.parse().is_ok_and(is_recent)
 }
 
 /// Whether `from` calls client ports itself. A node registers its instances through any server.
@@ -109,7 +98,7 @@ fn client_dials<'a>(results: &Results<'a>, to: &NodeFacts) -> Vec<(&'a NodeFacts
 fn is_unreached(results: &Results<'_>, to: &NodeFacts) -> bool {
     let dials = client_dials(results, to);
     let has_failed = !dials.is_empty() && dials.iter().all(|(_, dial)| dial.error.is_some());
-    has_failed && to.checkup.is_some() && is_judged(to)
+    has_failed && to.checkup.is_some() && !to.has_loopback_client_port
 }
 
 /// Whether nothing shows that a client on another machine can use the store. The voters still count,

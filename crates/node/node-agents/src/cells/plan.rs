@@ -8,9 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// The most nodes that return to cell 0 for the sake of an older agent.
-const ONE_CELL_NODES_MAX: usize = 500;
-
 /// The cells by id, from 1. Without any, all nodes gossip in cell 0.
 pub(super) type Cells = BTreeMap<u64, CellRecord>;
 
@@ -28,31 +25,13 @@ pub(super) struct Census {
     pub(super) agents: BTreeMap<NodeId, Option<String>>,
     pub(super) servers: usize,
     pub(super) cell_size: usize,
-    pub(super) support: Support,
-}
-
-/// Which nodes know about cells.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Support {
-    /// Not all servers do, so existing cells are dissolved.
-    None,
-    /// A live agent does not, and sees only cell 0. So the mesh is undivided, if it fits.
-    Servers,
-    All,
 }
 
 /// The cells that should follow `current`.
 pub(super) fn plan(current: &Cells, census: &Census) -> Cells {
     let (nodes, size) = (census.agents.len() + census.servers, census.cell_size);
-    let is_divided = match current.is_empty() {
-        true => nodes > size && census.support == Support::All,
-        false => match census.support {
-            Support::None => false,
-            Support::Servers => nodes > ONE_CELL_NODES_MAX,
-            Support::All => nodes > size / 2,
-        },
-    };
-    if !is_divided {
+    let undivided_max = if current.is_empty() { size } else { size / 2 };
+    if nodes <= undivided_max {
         return Cells::new();
     }
     let (mut cells, mut unplaced) = (current.clone(), census.agents.clone());
@@ -109,7 +88,6 @@ mod tests {
             agents: agents.collect(),
             servers: 3,
             cell_size,
-            support: Support::All,
         }
     }
 
@@ -120,23 +98,6 @@ mod tests {
         assert_eq!(cells.len(), 2);
         assert_eq!(plan(&cells, &census(0..6, 16)).len(), 2);
         assert_eq!(plan(&cells, &census(0..5, 16)), Cells::new());
-    }
-
-    #[test]
-    fn an_older_node_keeps_the_mesh_undivided_unless_only_an_agent_needs_that_and_it_is_large() {
-        for (agents, stays_divided) in [(40, false), (600, true)] {
-            let with = |support| Census {
-                support,
-                ..census(0..agents, 16)
-            };
-            assert_eq!(plan(&Cells::new(), &with(Support::Servers)), Cells::new());
-            let cells = plan(&Cells::new(), &with(Support::All));
-            assert_eq!(
-                plan(&cells, &with(Support::Servers)) == cells,
-                stays_divided
-            );
-            assert_eq!(plan(&cells, &with(Support::None)), Cells::new());
-        }
     }
 
     #[test]

@@ -7,7 +7,6 @@ use control_api::backup::{
     ExportRequest, ExportResponse, GetKeyRequest, GetKeyResponse, SetKeyRequest, SetKeyResponse,
 };
 use mesh_identity::{RecoveryPublicKey, record_key};
-use model::Version;
 use node_trust::records::{self, Change, Records};
 use node_trust::secrets::data_keys::DataKeys;
 use node_trust::secrets::envelope::recovery_key;
@@ -15,9 +14,6 @@ use rpc::CommonName;
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Image};
 use tonic::{Request, Response, Status};
-
-/// The first version whose servers add the data keys to their snapshots.
-const RECOVERY_SINCE: Version = Version { major: 0, minor: 3 };
 
 /// One server's data keys, and the mesh's recovery key.
 #[derive(Clone)]
@@ -65,12 +61,6 @@ impl Recovery for KeysService {
         }
         let key = public_key.parse::<RecoveryPublicKey>();
         let key = key.map_err(|error| refusal(&error.to_string()))?;
-        if image.cluster_version() < RECOVERY_SINCE {
-            return Err(refusal(&format!(
-                "a recovery key needs every server at version {RECOVERY_SINCE} or newer; finish \
-                 the upgrade first"
-            )));
-        }
         let current = current_key(&image);
         if current != *public_key {
             let revision = records::get(&image, record_key::RECOVERY).map_or(0, |it| it.revision);

@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use mesh_identity::{Removals, Role, record_key, unix_now};
-use model::Version;
 use node_base::blocking;
 use node_base::leader::{Term, while_leader};
 use node_config::cache::ConfigCache;
@@ -18,8 +17,6 @@ use tonic::Status;
 
 use crate::tickets::record::{Holders, KEY, Ring, is_needed_by};
 
-/// An older leader would not replace the keys when it removes a node.
-const SINCE: Version = Version { major: 0, minor: 3 };
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of consecutive failures that is worth a warning. An election causes a few.
 const FAILURES_BEFORE_WARNING: u32 = 5;
@@ -46,8 +43,7 @@ impl TicketRotation {
                 revision = Some(image.config_revision());
                 has_tls = self.has_tls(image.clone()).await;
             }
-            let is_wanted = has_tls && image.cluster_version() >= SINCE;
-            let Err(status) = self.step(&image, is_wanted).await else {
+            let Err(status) = self.step(&image, has_tls).await else {
                 failures = 0;
                 continue;
             };

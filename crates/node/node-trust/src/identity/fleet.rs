@@ -8,7 +8,7 @@ use model::Host;
 use store_mvcc::Image;
 use tonic::{Request, Response, Status};
 
-use crate::identity::service::{IdentityService, check_upgraded, grant_of, pace_of};
+use crate::identity::service::{IdentityService, grant_of, pace_of};
 use crate::identity::verifier::MeshCaller;
 use crate::identity::{anchor, ca_state, errors, hosts, stored};
 use crate::records::Change;
@@ -36,7 +36,6 @@ impl Fleet for IdentityService {
         self.require_leader(request.metadata()).await?;
         let pace = pace_of(request.get_ref());
         let request = |image: &Image| {
-            check_upgraded(image)?;
             anchor::replace_with(
                 image,
                 ca_state::request_ca_rotation(image, Change::new(), pace)?,

@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use lifecycle::Shutdown;
 use mesh_identity::{IdentityId, Pace, Role, TOKEN_TTL_DEFAULT, TokenGrant, unix_now};
-use model::{NodeId, Version};
+use model::NodeId;
 use store_mvcc::Image;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
@@ -60,9 +60,6 @@ impl IdentityService {
         let authority = &self.authority;
         if grant.role != Role::Admin {
             check_adopted(&authority.records.image().await?)?;
-        }
-        if grant.role == Role::Monitor || grant.replace {
-            check_upgraded(&authority.records.image().await?)?;
         }
         if grant.role == Role::Viewer {
             // An operator may have deleted the viewers' user.
@@ -266,15 +263,6 @@ pub(super) fn grant_of(request: api::CreateTokenRequest) -> Result<TokenGrant, S
 fn check_adopted(image: &Image) -> Result<(), Status> {
     if ca_state::ca(image)?.value.adopting {
         let message = "the mesh is adopting the built-in CA; run `skein ca adopt --finish` first";
-        return Err(errors::error(Code::FailedPrecondition, message));
-    }
-    Ok(())
-}
-
-/// A server of version 0.2 would ignore or misread what 0.3 adds to the records.
-pub(super) fn check_upgraded(image: &Image) -> Result<(), Status> {
-    if image.cluster_version() < (Version { major: 0, minor: 3 }) {
-        let message = "this needs the cluster version 0.3; upgrade all servers first";
         return Err(errors::error(Code::FailedPrecondition, message));
     }
     Ok(())

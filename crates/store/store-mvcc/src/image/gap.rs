@@ -9,8 +9,8 @@ use model::Version;
 
 use crate::command::{Compare, CompareResult, CompareTarget, Op, PutOp, TxnOp};
 use crate::config_history::{RESTORE_KEY, REVERT_KEY};
+use crate::image::Image;
 use crate::image::edit::Edit;
-use crate::image::{AgreedVersion, Image};
 use crate::key_range::KeyRange;
 use crate::stored::SharedKeyValue;
 
@@ -31,8 +31,6 @@ impl TxnOp {
 }
 
 impl Image {
-    /// The first version that can read a history with a gap.
-    pub const GAPS_SINCE: Version = Version { major: 0, minor: 4 };
     /// The first version that applies [`TxnOp::skip`].
     pub const SKIPS_SINCE: Version = Version { major: 0, minor: 5 };
 
@@ -66,18 +64,6 @@ impl Image {
         let mut edit = Edit::begin(&mut self);
         edit.put(&PutOp::new(RESTORE_KEY, last.to_string()));
         edit.commit();
-        self
-    }
-
-    /// Raises the cluster version if older members could not read the history.
-    #[must_use]
-    pub fn with_required_version(mut self) -> Self {
-        if self.skipped_revisions() > 0 && self.cluster_version() < Self::GAPS_SINCE {
-            self.meta.version = Some(AgreedVersion {
-                version: Self::GAPS_SINCE,
-                downgrade: false,
-            });
-        }
         self
     }
 

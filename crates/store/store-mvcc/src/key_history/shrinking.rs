@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use model::Version;
 
 use super::retention::{SPLITS_MAX, replacements};
 use super::{KeyHistory, Versions};
@@ -38,14 +37,10 @@ struct Entry<'a> {
 
 impl KeyHistory {
     /// Plans the next step, if the history is larger than `target` bytes. A policy that has no more
-    /// than an equal share of those loses nothing. `version` is the cluster version.
-    pub fn plan_shrinking(&self, target: u64, version: Version) -> Option<Shrinking> {
+    /// than an equal share of those loses nothing.
+    pub fn plan_shrinking(&self, target: u64) -> Option<Shrinking> {
         let excess = self.bytes.checked_sub(target).filter(|it| *it > 0)?;
-        let can_evict = version >= KeysOp::EVICT_SINCE;
-        let owner_of = |key: &[u8]| match can_evict {
-            true => Some(&self.owner_of(key)?.prefix),
-            false => Some(&self.scope_of(key)?.prefix),
-        };
+        let owner_of = |key: &[u8]| Some(&self.owner_of(key)?.prefix);
         let mut sizes = BTreeMap::new();
         for (key, versions) in &self.keys {
             *sizes.entry(owner_of(key)?).or_insert(0) += Entry::new(key, versions).bytes;
@@ -56,23 +51,17 @@ impl KeyHistory {
         let keys = self.range(KeyRange::prefix(owner.clone()));
         let owned = keys.filter(|(key, _)| owner_of(key) == Some(owner));
         let mut entries = Vec::from_iter(owned.map(|(key, versions)| Entry::new(key, versions)));
-        let prefix = match can_evict {
-            true => self.part_to_shrink(owner, &entries),
-            false => owner.clone(),
-        };
+        let prefix = self.part_to_shrink(owner, &entries);
         entries.retain(|it| it.key.starts_with(&prefix));
         let mut bytes = excess.min(total(&entries).div_ceil(2));
-        let spared = match can_evict {
-            true => established_keys(&mut entries, bytes),
-            false => BTreeSet::new(),
-        };
+        let spared = established_keys(&mut entries, bytes);
         entries.retain(|it| !spared.contains(it.key));
         let changes = |keeps_current| {
             (entries.iter()).flat_map(move |it| replacements(it.key, it.versions, keeps_current))
         };
         // Current values stay, unless they are most of the part, as in a flood of new keys.
         let earlier: u64 = changes(true).map(|(_, freed)| freed).sum();
-        let keeps_current = can_evict && 2 * earlier >= total(&entries);
+        let keeps_current = 2 * earlier >= total(&entries);
         if keeps_current {
             bytes = bytes.min(earlier);
         }
@@ -85,14 +74,11 @@ impl KeyHistory {
         Some(Shrinking {
             policy_prefix: owner.clone(),
             prefix: prefix.slice(..directory_end(&prefix).max(owner.len())),
-            op: match can_evict {
-                true => KeysOp::Evict {
-                    prefix,
-                    through,
-                    spared,
-                    keeps_current,
-                },
-                false => KeysOp::Trim { prefix, through },
+            op: KeysOp::Evict {
+                prefix,
+                through,
+                spared,
+                keeps_current,
             },
         })
     }

@@ -168,12 +168,7 @@ pub fn create_cluster(
     data.save_mesh(mesh_id)?;
     let snapshots = SnapshotStore::open(data)?;
     let meta = first_meta(node_id, mesh_id, index);
-    snapshot::write(
-        &snapshots,
-        &meta,
-        &image.clone().with_required_version(),
-        &Receipts::default(),
-    )?;
+    snapshot::write(&snapshots, &meta, image, &Receipts::default())?;
     drop(snapshots);
     let (wal, _) = Wal::open(data, WalOptions::default()).map_err(io::Error::other)?;
     if let Some(last) = &meta.last_log_id {

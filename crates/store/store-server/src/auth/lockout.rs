@@ -4,9 +4,6 @@
 //! certificate: the store cannot know which other certificates exist. The check runs before the
 //! change is proposed, never in apply, where every version must reach the same result.
 
-use model::Version;
-use store_api::etcdserverpb::DowngradeRequest;
-use store_api::etcdserverpb::downgrade_request::DowngradeAction;
 use store_api::verdict::Proposed;
 use store_mvcc::{Auth, AuthOp};
 use tonic::Status;
@@ -45,20 +42,6 @@ pub(crate) fn check(auth: &Auth, op: &AuthOp, common_name: Option<&str>) -> Resu
         )),
         _ => Ok(()),
     }
-}
-
-/// Rejects a downgrade to 0.1, which authenticates by password only, while root depends on a
-/// certificate.
-pub(crate) fn check_downgrade(auth: &Auth, request: &DowngradeRequest) -> Result<(), Status> {
-    let to_first = request.action != i32::from(DowngradeAction::Cancel)
-        && request.version.parse::<Version>().ok() == Some(Version::FIRST);
-    if to_first && auth.is_enabled() && !has_administrator(auth, None, None) {
-        return Err(rejected(
-            "the downgrade would lock everyone out: version 0.1 does not authenticate by client \
-             certificate, and no user with the role root has a password; add such a user first",
-        ));
-    }
-    Ok(())
 }
 
 /// The user that would lose the role `root`.

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use model::Version;
 use parking_lot::Mutex;
 use planted::Bug;
 use store_mvcc::{
@@ -22,8 +21,6 @@ use tokio::time::sleep;
 
 use crate::limits::KEEP_ALIVES_MAX;
 
-/// An older successor would not renew the leases.
-const SINCE: Version = Version { major: 0, minor: 5 };
 /// The longest TTL of a short lease, in seconds.
 const SHORT_TTL_MAX: i64 = 60;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -56,7 +53,7 @@ impl ProvisionalRenewals {
         let may_exist =
             store.confirm_provisional(term).await && !planted::is(Bug::ForgottenRenewal);
         let (image, mut queued) = (store.image(), BTreeSet::new());
-        if may_exist && image.cluster_version() >= SINCE {
+        if may_exist {
             queued.extend(
                 image
                     .leases()
@@ -145,7 +142,7 @@ impl ProvisionalRenewals {
         let outcome = {
             let mut state = self.state.lock();
             let image = store.image();
-            if state.term != term || image.cluster_version() < SINCE || image.import().is_some() {
+            if state.term != term || image.import().is_some() {
                 return None;
             }
             let ttls: Vec<_> = ids

@@ -2,6 +2,9 @@
 //!
 //! The leader raises it, and rejects commands that need a newer one. A member whose version is
 //! unknown blocks the raise, and a member that is down counts with the version it last ran.
+//!
+//! A new mesh, and one that an older release has stored, start below [`Version::FLOOR`]. The leader
+//! holds back their clients' writes until it has raised the version.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,26 +12,39 @@ use std::time::Duration;
 use lifecycle::Shutdown;
 use model::Version;
 use store_api::verdict::Proposed;
-use store_mvcc::{AgreedVersion, Command, Proposal, SetVersionOp};
+use store_mvcc::{AgreedVersion, Command, Image, ImportStep, Proposal, SetVersionOp};
 use store_raft::{Member, RaftStatus, Role, Store};
-use tokio::time::{MissedTickBehavior, interval};
-use tonic::Status;
+use tokio::sync::Mutex;
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tonic::{Code, Status};
 
+use crate::alarms;
 use crate::membership::autopilot::Liveness;
+use crate::request::error::WriteError;
 
 /// How often the leader checks the members' versions.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// How often it checks them while a write waits.
+const HELD_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a write waits for the floor. It allows for one failed poll of a member's peer port.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maintains and enforces the cluster version.
 #[derive(Clone)]
 pub(crate) struct ClusterVersion {
     store: Store,
     liveness: Arc<dyn Liveness>,
+    /// Held by the one waiting write that tries to raise the version.
+    raising: Arc<Mutex<()>>,
 }
 
 impl ClusterVersion {
     pub(crate) fn new(store: Store, liveness: Arc<dyn Liveness>) -> Self {
-        Self { store, liveness }
+        Self {
+            store,
+            liveness,
+            raising: Arc::default(),
+        }
     }
 
     /// Raises the cluster version while this node is the leader. Runs until shutdown.
@@ -44,12 +60,68 @@ impl ClusterVersion {
         }
     }
 
-    /// Sets the first cluster version of a new store without waiting for the next round. Until then
-    /// the store counts as version 0.1, and would reject newer config.
-    pub(crate) async fn initialize(&self) {
-        if self.store.image().meta().version.is_none() {
-            Box::pin(self.raise()).await;
+    /// Holds back `command` until the cluster version has reached the floor.
+    ///
+    /// # Errors
+    /// The version cannot rise, or this node no longer leads. Nothing was proposed.
+    pub(crate) async fn wait_for_floor(&self, command: &Command) -> Result<(), WriteError> {
+        if self.has_reached_floor() || passes_below_floor(command) {
+            return Ok(());
         }
+        // Boxed, because every write moves this future several times.
+        match Box::pin(timeout(HOLD_TIMEOUT, self.raise_to_floor())).await {
+            Ok(result) => result,
+            Err(_) => Err(WriteError::Final(Proposed::No.mark(self.below_floor()))),
+        }
+    }
+
+    fn has_reached_floor(&self) -> bool {
+        self.store.check_image(Image::cluster_version) >= Version::FLOOR
+    }
+
+    async fn raise_to_floor(&self) -> Result<(), WriteError> {
+        let _raising = self.raising.lock().await;
+        while !self.has_reached_floor() {
+            let status = self.store.status();
+            if status.role != Role::Leader || !status.quorum {
+                return Err(WriteError::NotLeader(None));
+            }
+            self.raise().await;
+            if !self.has_reached_floor() {
+                sleep(HELD_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Explains what keeps the cluster version below the floor.
+    fn below_floor(&self) -> Status {
+        let (image, status) = (self.store.image(), self.store.status());
+        let names = |is_selected: fn(Option<Version>) -> bool| {
+            let selected = members(&status).filter(|member| is_selected(self.version_of(member)));
+            Vec::from_iter(selected.map(|member| member.name.as_str())).join(", ")
+        };
+        let older = names(|version| version.is_some_and(|known| known < Version::FLOOR));
+        let unknown = names(|version| version.is_none());
+        let (code, remedy) = if image.meta().version.is_some_and(|agreed| agreed.downgrade) {
+            let remedy = "end the downgrade with `skein downgrade cancel`".to_owned();
+            (Code::FailedPrecondition, remedy)
+        } else if !older.is_empty() {
+            (Code::FailedPrecondition, format!("upgrade {older}"))
+        } else if !unknown.is_empty() {
+            let remedy = format!("start or remove {unknown}, whose version is unknown");
+            (Code::Unavailable, remedy)
+        } else {
+            (Code::Unavailable, "try again in a moment".to_owned())
+        };
+        let (floor, mesh) = (Version::FLOOR, image.cluster_version());
+        Status::new(
+            code,
+            format!(
+                "skein: writes need cluster version {floor} or newer; the cluster version is \
+                 {mesh}: {remedy}"
+            ),
+        )
     }
 
     async fn raise(&self) {
@@ -87,7 +159,7 @@ impl ClusterVersion {
             return self.check_downgrade(op.version);
         }
         let since = command.since();
-        if since <= Version::FIRST {
+        if since <= Version::FLOOR {
             return Ok(());
         }
         let mesh = self.store.image().cluster_version();
@@ -130,6 +202,10 @@ impl ClusterVersion {
     /// The cause and the remedy.
     pub(crate) fn check_node(&self, version: Version) -> Result<(), String> {
         let (mesh, fits) = match self.store.image().meta().version {
+            // The replacement of a lost member must be able to join, or the version could not rise.
+            Some(agreed) if agreed.version < Version::FLOOR && version == self.store.version() => {
+                return Ok(());
+            }
             // The log that the node would receive has entries that the older version cannot apply.
             Some(agreed) if agreed.downgrade && version.previous() != Some(agreed.version) => {
                 return Err(format!(
@@ -167,6 +243,20 @@ impl ClusterVersion {
         } else {
             self.liveness.version(member.id)
         }
+    }
+}
+
+/// Whether holding back `command` would do harm, although it needs no newer version.
+fn passes_below_floor(command: &Command) -> bool {
+    match command {
+        // Leases still expire.
+        Command::KeepAlive(_) => true,
+        // A downgrade pins the version until it is cancelled.
+        Command::SetClusterVersion(op) => !op.downgrade,
+        // An import or an alarm can block the removal of a lost member.
+        Command::Import(op) => op.step == ImportStep::Abort,
+        Command::Delete(_) => alarms::is_change(command),
+        _ => false,
     }
 }
 
@@ -263,7 +353,7 @@ mod tests {
     #[test]
     fn the_error_names_the_feature_the_versions_and_the_old_nodes() {
         let refused = too_new("a lease", v(3), v(2), ["n1", "n2"].into_iter());
-        assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
+        assert_eq!(refused.code(), Code::FailedPrecondition);
         assert_eq!(
             refused.message(),
             "skein: a lease needs every node at version 0.3 or newer; the cluster version is \

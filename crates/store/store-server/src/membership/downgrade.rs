@@ -30,11 +30,11 @@ pub(crate) fn plan(image: &Image, request: &pb::DowngradeRequest) -> Result<Comm
             if agreed.version.previous() != Some(target) {
                 return Err(errors::invalid_downgrade_target_version());
             }
-            if target < Image::GAPS_SINCE && image.skipped_revisions() > 0 {
+            if target < Version::FLOOR {
                 return Err(Status::failed_precondition(format!(
-                    "skein: version {target} cannot read the history from before a restore; first \
-                     discard it with `etcdctl compact {}`",
-                    image.revision()
+                    "skein: this server cannot run at cluster version {target}; first downgrade \
+                     every node to {}",
+                    Version::FLOOR
                 )));
             }
             SetVersionOp {
@@ -61,21 +61,5 @@ pub(crate) fn info(meta: ImageMeta) -> pb::DowngradeInfo {
             target_version: agreed.version.to_string(),
         },
         _ => pb::DowngradeInfo::default(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_gap_in_the_history_prevents_a_downgrade_to_0_3() {
-        let restored = Image::default().skipped_to(1000).with_required_version();
-        let request = pb::DowngradeRequest {
-            action: DowngradeAction::Validate.into(),
-            version: "0.3".to_owned(),
-        };
-        let error = plan(&restored, &request).unwrap_err();
-        assert!(error.message().contains("from before a restore"), "{error}");
     }
 }

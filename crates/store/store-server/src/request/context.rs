@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 
-/// What the node that received a config change reports to admission on the leader. It can be sent
-/// from cluster version 0.2 on.
+/// What the node that received a config change reports to admission on the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeContext {
     /// The author and the options, in admission's own encoding.

@@ -75,15 +75,9 @@ impl AuthService {
         op: AuthOp,
     ) -> Result<Option<pb::ResponseHeader>, Status> {
         if crate::auth::lockout::is_possible(&op) {
-            if call.common_name.is_some() {
-                self.writer.wait_for_cluster_version().await;
-            }
             let image = self.reader.linearizable(call.leader_deadline).await;
             let image = image.map_err(|status| Proposed::No.mark(status))?;
             let common_name = call.common_name.as_ref().map(|name| &*name.0);
-            // Nodes of version 0.1 do not authenticate by certificate.
-            let common_name =
-                common_name.filter(|_| image.cluster_version() > model::Version::FIRST);
             crate::auth::lockout::check(image.auth(), &op, common_name)?;
         }
         let command = Command::Auth(op);
@@ -231,20 +225,6 @@ impl Auth for AuthService {
         let (request, call) = self.split_request(request);
         let hash = self.passwords.hash(request.password).await?;
         let name = request.name;
-        // Older members would ignore the change.
-        let (image, _) = self
-            .read(&call)
-            .await
-            .map_err(|status| Proposed::No.mark(status))?;
-        let (auth, since) = (image.auth(), AuthOp::FIRST_PASSWORD_SINCE);
-        let has_none = auth
-            .user(&name)
-            .is_some_and(|user| user.password_hash.is_none());
-        if has_none && image.cluster_version() < since && auth.check_root(&call.caller).is_ok() {
-            let text =
-                format!("skein: a user's first password needs every node at version {since}");
-            return Err(Proposed::No.mark(Status::failed_precondition(text)));
-        }
         let op = AuthOp::ChangePassword { name, hash };
         let header = self.change(&call, op).await?;
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))

@@ -77,7 +77,6 @@ impl KeysService {
             request.extensions().clone(),
         );
         let write_bytes_max = self.limits.request_bytes;
-        self.writer.wait_for_cluster_version().await;
         let prepared = self.read(request, move |image, caller, request| {
             commit::prepare(image, caller, request, write_bytes_max)
         });
@@ -126,7 +125,6 @@ impl Previews for KeysService {
         request: Request<pb::CommitRequest>,
     ) -> Result<Response<pb::CheckResponse>, Status> {
         let (writer, write_bytes_max) = (self.writer.clone(), self.limits.request_bytes);
-        writer.wait_for_cluster_version().await;
         let checked = self.read(request, move |image, caller, request| {
             preview::check(&writer, image, caller, request, write_bytes_max)
         });
@@ -173,7 +171,6 @@ impl KeyChanges for KeysService {
         let unrecorded = (keys.iter()).filter(|key| image.key_history().scope_of(key).is_none());
         Ok(Response::new(pb::AnnotatedCommitResponse {
             revision,
-            needs_upgrade: image.cluster_version() < KeysOp::MESSAGES_SINCE,
             keys_without_history: unrecorded.count() as u64,
         }))
     }

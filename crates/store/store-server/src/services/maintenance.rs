@@ -20,7 +20,6 @@ use tonic::{Request, Response, Status};
 use crate::alarms;
 use crate::auth::authorizer::Authorizer;
 use crate::auth::guard::caller_of;
-use crate::auth::lockout;
 use crate::corruption;
 use crate::limits::{Limits, SNAPSHOT_IDLE_TIMEOUT, SNAPSHOTS_MAX};
 use crate::membership::downgrade;
@@ -102,7 +101,7 @@ impl MaintenanceService {
         };
         let image = self.reader.linearizable(leader_deadline).await?;
         let command = match request.action() {
-            AlarmAction::Activate => Some(alarms::activate(&image, alarm)?),
+            AlarmAction::Activate => Some(alarms::activate(alarm)),
             _ => alarms::deactivate(&image, alarm),
         };
         let Some(command) = command else {
@@ -320,7 +319,6 @@ impl Maintenance for MaintenanceService {
         let caller = caller_of(&request);
         let image = self.reader.linearizable(leader_deadline).await?;
         let command = downgrade::plan(&image, request.get_ref())?;
-        lockout::check_downgrade(image.auth(), request.get_ref())?;
         if request.get_ref().action() != pb::downgrade_request::DowngradeAction::Validate {
             self.writer
                 .submit(&caller, command, leader_deadline)

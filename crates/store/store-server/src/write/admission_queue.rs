@@ -9,10 +9,9 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::time::Duration;
 
 use host::spawn_blocking;
-use model::{ConfigRevision, ENDPOINT_PREFIX, MODULE_PREFIX};
+use model::{ENDPOINT_PREFIX, MODULE_PREFIX};
 use store_api::errors;
 use store_api::verdict::Proposed;
 use store_mvcc::{Command, CommandError, Image, Outcome, Proposal, touches_config};
@@ -26,9 +25,6 @@ use crate::request::error::WriteError;
 use crate::write::admission::{Admission, AdmissionError, Admitted};
 use crate::write::internal;
 use crate::write::quota::Quota;
-
-/// How long a change waits for a new cluster to agree on its version.
-const FIRST_VERSION_WAIT: Duration = Duration::from_secs(2);
 
 pub(crate) struct AdmissionQueue {
     admission: Arc<dyn Admission>,
@@ -121,25 +117,18 @@ impl AdmissionQueue {
         for _ in 0..ADMISSION_ATTEMPTS_MAX {
             let image = store.image();
             let config_guard = is_guarded.then(|| image.config_revision());
-            let has_version = image.meta().version.is_some();
             let check = self.check(image, quota, command, context.as_ref());
             // Validation continues if the caller is dropped, and holds the lock until it finishes.
             let result = spawn_blocking(move || (check(), guard));
             let (result, returned_guard) = result.await.map_err(|error| panicked(&error))?;
             guard = returned_guard;
-            // A new cluster counts as 0.1 until it agrees on a version, and would reject every
-            // newer field and leave its first change out of the history.
-            let needs_version = result.is_err() || config_guard == Some(ConfigRevision(0));
-            if needs_version && !has_version && wait_for_cluster_version(store).await {
-                continue;
-            }
             let Admitted { command, history } =
                 result.map_err(|error| WriteError::Final(error.to_status()))?;
             if !context.as_ref().is_some_and(|context| context.is_rollback) {
                 // Check the command as it will be stored. The forwarded form may be larger.
                 quota.check(&command).map_err(WriteError::Final)?;
             }
-            let history = history.or_else(|| internal::hide_history(store, &command));
+            let history = history.or_else(|| internal::hide_history(&command));
             let proposal = Proposal {
                 command,
                 caller: proposal.caller.clone(),
@@ -183,13 +172,4 @@ impl AdmissionQueue {
 fn panicked(error: &tokio::task::JoinError) -> WriteError {
     let text = format!("skein: the admission check failed: {error}; see the log");
     WriteError::Final(Proposed::No.mark(Status::internal(text)))
-}
-
-pub(super) async fn wait_for_cluster_version(store: &Store) -> bool {
-    let mut images = store.images();
-    let agreed = images.wait_for(|image| image.meta().version.is_some());
-    matches!(
-        tokio::time::timeout(FIRST_VERSION_WAIT, agreed).await,
-        Ok(Ok(_))
-    )
 }

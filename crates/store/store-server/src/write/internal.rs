@@ -1,20 +1,15 @@
 //! The rules for the keys below `/skein/internal/`, which only Skein itself writes.
 //!
 //! They hold identities and certificates. Their writes skip admission and the quota, so that a full
-//! store can still revoke an identity or renew a certificate.
+//! store can still revoke an identity or renew a certificate. They also pass below the floor of the
+//! cluster version, which may rise only after a server's identity has been removed.
 
-use model::{INTERNAL_PREFIX, Version};
-use store_api::verdict::Proposed;
+use model::INTERNAL_PREFIX;
 use store_mvcc::{
     Caller, Command, DeleteOp, HistoryOp, Image, KeyRange, Op, RangeEnd, TxnOp, config_history,
 };
-use store_raft::Store;
-use tonic::Status;
 
 use crate::write::admission::AdmissionError;
-
-/// The first version with these keys. An older leader would reject them.
-const SINCE: Version = Version { major: 0, minor: 2 };
 
 /// Whether Skein itself sent `command`, and it writes single internal keys and nothing else.
 pub(crate) fn is_own_write(caller: &Caller, command: &Command) -> bool {
@@ -31,26 +26,9 @@ pub(crate) fn is_own_write(caller: &Caller, command: &Command) -> bool {
             if txn.failure.is_empty() && txn.success.iter().all(writes_internal_key))
 }
 
-/// Checks that every member understands internal keys.
-///
-/// # Errors
-/// `FailedPrecondition` during an upgrade from an older version.
-pub(crate) fn check_version(image: &Image) -> Result<(), Status> {
-    let mesh = image.cluster_version();
-    if mesh < SINCE {
-        return Err(Proposed::No.mark(Status::failed_precondition(format!(
-            "skein: identities and automatic certificates need every node at version {SINCE} or \
-             newer; the cluster version is {mesh}: finish the upgrade first"
-        ))));
-    }
-    Ok(())
-}
-
-/// What makes the compares of `command` skip the config history, if they cover it and every member
-/// can do that.
-pub(crate) fn hide_history(store: &Store, command: &Command) -> Option<HistoryOp> {
-    let is_needed = matches!(command, Command::Txn(txn) if txn.compares_hidden_keys());
-    (is_needed && store.image().cluster_version() >= HistoryOp::SINCE).then(HistoryOp::default)
+/// What makes the compares of `command` skip the config history, if they cover it.
+pub(crate) fn hide_history(command: &Command) -> Option<HistoryOp> {
+    matches!(command, Command::Txn(txn) if txn.compares_hidden_keys()).then(HistoryOp::default)
 }
 
 /// Rejects a client's command if it could delete an internal key that exists. Deletes skip the

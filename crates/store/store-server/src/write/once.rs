@@ -86,7 +86,7 @@ impl Writer {
     ) -> Result<WriteOutcome, Status> {
         while let Some(id) = write.proposal.id.take() {
             let (caller, deadline) = (&write.proposal.caller, write.deadline);
-            // This node lags too far to choose an id, or a downgrade has begun.
+            // This node lags too far to choose an id.
             let has_expired = is_error(&status, &CommandError::ExpiredId);
             if is_error(&status, &CommandError::RepeatedId) {
                 return Ok(self.settle(caller, &id, deadline).await?.0);

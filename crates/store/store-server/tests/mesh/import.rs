@@ -210,17 +210,3 @@ fn the_copy_is_compacted_counts_against_the_quota_and_is_not_backed_up() {
         assert!(refused.message().contains("such as `a`"), "{refused}");
     });
 }
-
-#[test]
-fn an_import_waits_for_the_upgrade() {
-    store_sim::test(async {
-        let settings = NodeSettings {
-            version: Version::FIRST,
-            ..NodeSettings::default()
-        };
-        let mesh = Mesh::form_with_settings(1, settings).await;
-        let refused = write(mesh.node(0), BEGIN).await.unwrap_err();
-        assert_eq!(refused.code(), Code::FailedPrecondition);
-        assert!(refused.message().contains("0.2"), "{refused}");
-    });
-}

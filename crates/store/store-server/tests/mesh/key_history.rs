@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use model::Version;
 use serde_json::json;
-use store_api::etcdserverpb::downgrade_request::DowngradeAction;
-use store_api::etcdserverpb::{DowngradeRequest, WatchCreateRequest};
+use store_api::etcdserverpb::WatchCreateRequest;
 use store_api::keyspb::plan_restore_request::Target;
 use store_server::request_join;
 use store_sim::{Flow, network, until};
@@ -201,40 +200,17 @@ fn a_shorter_max_age_applies_at_the_next_check() {
 }
 
 #[test]
-fn the_history_of_a_deleted_policy_continues_until_a_downgrade() {
+fn the_history_of_a_deleted_policy_continues() {
     store_sim::test(async {
-        // The only version whose predecessor has no key history.
-        let settings = NodeSettings {
-            version: Version { major: 0, minor: 5 },
-            has_backend: true,
-            ..NodeSettings::default()
-        };
-        let mut mesh = Mesh::form_with_settings(1, settings).await;
+        let mesh = Mesh::form(1).await;
         let session = Session::anonymous(mesh.node(0));
         session.keep("shop/", 5).await;
-        let target = Target::Revision(session.put("shop/db", "1").await);
+        session.put("shop/db", "1").await;
         session.delete_prefix(&policy_key()).await;
         session.put("shop/db", "2").await;
         session.put("shop/db", "3").await;
         session.compact().await;
         assert_eq!(session.values("shop/db").await, ["3", "2", "1"]);
         assert_ne!(session.usage().await.key_history_bytes, 0);
-
-        let request = DowngradeRequest {
-            action: DowngradeAction::Enable.into(),
-            version: "0.4".to_owned(),
-        };
-        mesh.client(0).downgrade(request).await.unwrap();
-        assert_eq!(session.usage().await.key_history_bytes, 0);
-        mesh.restart(0).await;
-        mesh.leader().await;
-        let session = Session::anonymous(mesh.node(0));
-        session.put("shop/db", "4").await;
-        assert_eq!(session.usage().await.key_history_bytes, 0);
-        assert_fails(
-            session.plan("shop/", target).await,
-            Code::FailedPrecondition,
-            "the history",
-        );
     });
 }

@@ -20,6 +20,7 @@ mod etcd_api;
 #[cfg(test)]
 mod exactly_once;
 #[cfg(test)]
+mod floor;
 mod forwarding;
 #[cfg(test)]
 mod gateway;

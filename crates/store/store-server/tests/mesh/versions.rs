@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use crate::harness::{Mesh, Node, NodeSettings, put};
 
-fn v(minor: u16) -> Version {
+pub(crate) fn v(minor: u16) -> Version {
     Version { major: 0, minor }
 }
 
@@ -27,7 +27,7 @@ async fn mesh_of(size: usize, version: Version) -> Mesh {
     Mesh::form_with_settings(size, settings).await
 }
 
-async fn agreed(mesh: &Mesh, version: Version, downgrade: bool) {
+pub(crate) async fn agreed(mesh: &Mesh, version: Version, downgrade: bool) {
     until("all to agree on the version", async || {
         let expected = Some(AgreedVersion { version, downgrade });
         mesh.running()
@@ -53,7 +53,11 @@ async fn request_version(node: &Node, version: Version) -> Result<(), Status> {
     Ok(())
 }
 
-async fn downgrade(node: &Node, action: DowngradeAction, version: &str) -> Result<String, Status> {
+pub(crate) async fn downgrade(
+    node: &Node,
+    action: DowngradeAction,
+    version: &str,
+) -> Result<String, Status> {
     let request = DowngradeRequest {
         action: action.into(),
         version: version.to_owned(),
@@ -67,12 +71,12 @@ fn the_cluster_version_rises_once_the_last_member_is_upgraded() {
     store_sim::test(async {
         let settings = NodeSettings {
             has_backend: true,
-            version: v(3),
-            gossiped_version: Some(v(2)),
+            version: v(8),
+            gossiped_version: Some(v(7)),
             ..NodeSettings::default()
         };
         let mesh = Mesh::form_with_settings(3, settings).await;
-        agreed(&mesh, v(2), false).await;
+        agreed(&mesh, v(7), false).await;
         // The other members are upgraded, and the last one's version is unknown.
         let last = mesh.node(mesh.follower().await);
         mesh.gossip.forget(last.store.id());
@@ -80,35 +84,35 @@ fn the_cluster_version_rises_once_the_last_member_is_upgraded() {
             .running()
             .filter(|node| node.store.id() != last.store.id())
         {
-            mesh.gossip.set_version(node.store.id(), v(3));
+            mesh.gossip.set_version(node.store.id(), v(8));
         }
-        let refused = request_version(last, v(3)).await.unwrap_err();
+        let refused = request_version(last, v(8)).await.unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition);
         let expected = format!(
-            "skein: a cluster version change needs every node at version 0.3 or newer; the \
-             cluster version is 0.2: upgrade {}",
+            "skein: a cluster version change needs every node at version 0.8 or newer; the \
+             cluster version is 0.7: upgrade {}",
             last.member().name
         );
         assert_eq!(refused.message(), expected);
         last.kv().put(put("a", "v")).await.unwrap();
-        assert_eq!(last.store.image().cluster_version(), v(2));
+        assert_eq!(last.store.image().cluster_version(), v(7));
 
-        mesh.gossip.set_version(last.store.id(), v(3));
-        agreed(&mesh, v(3), false).await;
-        request_version(last, v(3)).await.unwrap();
+        mesh.gossip.set_version(last.store.id(), v(8));
+        agreed(&mesh, v(8), false).await;
+        request_version(last, v(8)).await.unwrap();
     });
 }
 
 #[test]
 fn only_the_same_or_the_next_minor_version_can_join() {
     store_sim::test(async {
-        let mut mesh = mesh_of(1, v(2)).await;
-        agreed(&mesh, v(2), false).await;
+        let mut mesh = mesh_of(1, v(7)).await;
+        agreed(&mesh, v(7), false).await;
         let seeds = [mesh.node(0).peer.to_string()];
         for (version, remedy) in [
-            (v(1), "run version 0.2 or the next minor version"),
+            (v(6), "run version 0.7 or the next minor version"),
             (
-                v(4),
+                v(9),
                 "first upgrade the members, one minor version at a time",
             ),
         ] {
@@ -118,24 +122,24 @@ fn only_the_same_or_the_next_minor_version_can_join() {
             let Err(JoinError::Refused(text)) = refused else {
                 panic!("{refused:?}")
             };
-            assert!(text.contains("the cluster version is 0.2"), "{text}");
+            assert!(text.contains("the cluster version is 0.7"), "{text}");
             assert!(text.contains(remedy), "{text}");
             mesh.kill(index);
         }
-        let index = mesh.add_with_version("newcomer", v(3)).await;
-        request_join(None, &seeds, &mesh.node(index).member(), v(3), None)
+        let index = mesh.add_with_version("newcomer", v(8)).await;
+        request_join(None, &seeds, &mesh.node(index).member(), v(8), None)
             .await
             .unwrap();
         mesh.node(index).kv().put(put("a", "v")).await.unwrap();
-        assert_eq!(mesh.node(0).store.image().cluster_version(), v(2));
+        assert_eq!(mesh.node(0).store.image().cluster_version(), v(7));
     });
 }
 
 #[test]
 fn only_a_node_that_is_older_than_its_data_does_not_start() {
     store_sim::test(async {
-        let mut mesh = mesh_of(1, v(2)).await;
-        agreed(&mesh, v(2), false).await;
+        let mut mesh = mesh_of(1, v(7)).await;
+        agreed(&mesh, v(7), false).await;
         let store = mesh.node(0).store.clone();
         store.snapshot().await;
         until("a snapshot", async || {
@@ -152,17 +156,17 @@ fn only_a_node_that_is_older_than_its_data_does_not_start() {
             version,
             ..StoreConfig::new(data.clone())
         };
-        match Store::start(config(v(1))).await {
+        match Store::start(config(v(6))).await {
             Err(StartError::Version(text)) => assert_eq!(
                 text,
-                "this node runs version 0.1, but the cluster version is 0.2: run version 0.2 or the \
+                "this node runs version 0.6, but the cluster version is 0.7: run version 0.7 or the \
                  next minor version"
             ),
             Err(other) => panic!("{other}"),
             Ok(_) => panic!("it starts"),
         }
-        let store = Store::start(config(v(4))).await.unwrap();
-        assert_eq!(store.image().cluster_version(), v(2));
+        let store = Store::start(config(v(9))).await.unwrap();
+        assert_eq!(store.image().cluster_version(), v(7));
     });
 }
 
@@ -170,8 +174,8 @@ fn only_a_node_that_is_older_than_its_data_does_not_start() {
 #[test]
 fn an_older_node_finds_the_downgrade_in_its_log() {
     store_sim::test(async {
-        let mut mesh = mesh_of(1, v(2)).await;
-        agreed(&mesh, v(2), false).await;
+        let mut mesh = mesh_of(1, v(7)).await;
+        agreed(&mesh, v(7), false).await;
         let store = mesh.node(0).store.clone();
         store.snapshot().await;
         until("a snapshot", async || {
@@ -179,7 +183,7 @@ fn an_older_node_finds_the_downgrade_in_its_log() {
         })
         .await;
         drop(store);
-        downgrade(mesh.node(0), DowngradeAction::Enable, "0.1")
+        downgrade(mesh.node(0), DowngradeAction::Enable, "0.6")
             .await
             .unwrap();
         mesh.kill(0);
@@ -189,12 +193,12 @@ fn an_older_node_finds_the_downgrade_in_its_log() {
         .await;
         std::fs::remove_dir_all(mesh.dirs[0].path().join("rows")).unwrap();
         let config = StoreConfig {
-            version: v(1),
+            version: v(6),
             ..StoreConfig::new(data)
         };
         let store = Store::start(config).await.unwrap();
         until("the version to be lowered here", async || {
-            (store.image().cluster_version() == v(1)).then_some(())
+            (store.image().cluster_version() == v(6)).then_some(())
         })
         .await;
     });
@@ -203,19 +207,19 @@ fn an_older_node_finds_the_downgrade_in_its_log() {
 #[test]
 fn a_downgrade_blocks_newer_commands_until_it_is_cancelled() {
     store_sim::test(async {
-        let mut mesh = mesh_of(3, v(3)).await;
-        agreed(&mesh, v(3), false).await;
+        let mut mesh = mesh_of(3, v(8)).await;
+        agreed(&mesh, v(8), false).await;
         let follower = mesh.follower().await;
         let node = mesh.node(follower);
         for (action, version, error) in [
             (
                 DowngradeAction::Validate,
-                "0.1",
+                "0.6",
                 errors::invalid_downgrade_target_version(),
             ),
             (
                 DowngradeAction::Validate,
-                "0.3",
+                "0.8",
                 errors::invalid_downgrade_target_version(),
             ),
             (
@@ -229,43 +233,43 @@ fn a_downgrade_blocks_newer_commands_until_it_is_cancelled() {
             assert_eq!((got.code(), got.message()), (error.code(), error.message()));
         }
         assert_eq!(
-            downgrade(node, DowngradeAction::Validate, "0.2")
+            downgrade(node, DowngradeAction::Validate, "0.7")
                 .await
                 .unwrap(),
-            "0.3"
+            "0.8"
         );
-        agreed(&mesh, v(3), false).await;
+        agreed(&mesh, v(8), false).await;
 
         assert_eq!(
-            downgrade(node, DowngradeAction::Enable, "0.2")
+            downgrade(node, DowngradeAction::Enable, "0.7")
                 .await
                 .unwrap(),
-            "0.3"
+            "0.8"
         );
-        agreed(&mesh, v(2), true).await;
-        let again = downgrade(node, DowngradeAction::Enable, "0.1")
+        agreed(&mesh, v(7), true).await;
+        let again = downgrade(node, DowngradeAction::Enable, "0.6")
             .await
             .unwrap_err();
         assert_eq!(again.message(), errors::downgrade_in_process().message());
         let mut maintenance = MaintenanceClient::new(node.channel());
         let status = maintenance.status(StatusRequest {}).await.unwrap();
         let info = status.into_inner().downgrade_info.unwrap();
-        assert_eq!((info.enabled, info.target_version.as_str()), (true, "0.2"));
+        assert_eq!((info.enabled, info.target_version.as_str()), (true, "0.7"));
 
         // Newer commands are rejected although all members support them.
-        let refused = request_version(node, v(3)).await.unwrap_err();
+        let refused = request_version(node, v(8)).await.unwrap_err();
         assert!(
             refused.message().ends_with(
-                "the cluster version is 0.2: try again in a moment, or cancel the downgrade"
+                "the cluster version is 0.7: try again in a moment, or cancel the downgrade"
             ),
             "{refused}"
         );
         // A new node of the older version could not replay the log. Downgraded members restart from
         // their applied state.
         let seeds = [node.peer.to_string()];
-        let index = mesh.add_with_version("newcomer", v(2)).await;
+        let index = mesh.add_with_version("newcomer", v(7)).await;
         let newcomer = mesh.node(index);
-        let refused = request_join(None, &seeds, &newcomer.member(), v(2), None).await;
+        let refused = request_join(None, &seeds, &newcomer.member(), v(7), None).await;
         assert!(
             matches!(&refused, Err(JoinError::Refused(text)) if text.contains("is in progress")),
             "{refused:?}"
@@ -276,7 +280,7 @@ fn a_downgrade_blocks_newer_commands_until_it_is_cancelled() {
             .await
             .unwrap();
         // All members are newer, so the version rises again immediately.
-        agreed(&mesh, v(3), false).await;
+        agreed(&mesh, v(8), false).await;
     });
 }
 
@@ -285,14 +289,14 @@ fn a_downgrade_is_rejected_while_a_member_is_too_new() {
     store_sim::test(async {
         let settings = NodeSettings {
             has_backend: true,
-            version: v(2),
-            gossiped_version: Some(v(3)),
+            version: v(7),
+            gossiped_version: Some(v(8)),
             ..NodeSettings::default()
         };
         let mesh = Mesh::form_with_settings(3, settings).await;
-        agreed(&mesh, v(2), false).await;
+        agreed(&mesh, v(7), false).await;
         let (leader, follower) = (mesh.leader().await, mesh.follower().await);
-        let refused = downgrade(mesh.node(follower), DowngradeAction::Enable, "0.1")
+        let refused = downgrade(mesh.node(follower), DowngradeAction::Enable, "0.6")
             .await
             .unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition);
@@ -306,11 +310,11 @@ fn a_downgrade_is_rejected_while_a_member_is_too_new() {
         assert!(!refused.message().contains(&mesh.node(leader).member().name));
 
         for node in mesh.running() {
-            mesh.gossip.set_version(node.store.id(), v(2));
+            mesh.gossip.set_version(node.store.id(), v(7));
         }
-        downgrade(mesh.node(follower), DowngradeAction::Enable, "0.1")
+        downgrade(mesh.node(follower), DowngradeAction::Enable, "0.6")
             .await
             .unwrap();
-        agreed(&mesh, v(1), true).await;
+        agreed(&mesh, v(6), true).await;
     });
 }

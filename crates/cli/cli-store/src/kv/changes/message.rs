@@ -23,13 +23,9 @@ fn parse(text: &str) -> Result<String, String> {
 
 /// Explains why a commit's message is not in the history, or not for every key.
 pub(super) fn unrecorded(response: &AnnotatedCommitResponse) -> Option<String> {
-    match (response.needs_upgrade, response.keys_without_history) {
-        (true, _) => Some(format!(
-            "the message was not recorded, because that needs every server at version {} or newer",
-            KeysOp::MESSAGES_SINCE
-        )),
-        (false, 0) => None,
-        (false, keys) => Some(format!(
+    match response.keys_without_history {
+        0 => None,
+        keys => Some(format!(
             "the message was not recorded for {keys} of the keys, because no KeyPolicy with \
              `history` covers them"
         )),

@@ -18,7 +18,7 @@ use node_base::state::saved_certificates;
 use proxy_config::{Kind, PrivateKey, ResourceId, parse_value};
 use proxy_secrets::PrivateKeys;
 use store_mvcc::{
-    Caller, Command, Compare, CompareResult, CompareTarget, HistoryOp, Image, KeyRange, Op, PutOp,
+    Caller, Command, Compare, CompareResult, CompareTarget, Image, KeyRange, Op, PutOp,
     SharedKeyValue, TxnOp, config_history,
 };
 use store_server::{LeaderDeadline, StoreServer};
@@ -99,10 +99,6 @@ impl DataKeys {
     /// One command for each Secret in the config history that needs resealing. Without a sealing
     /// key, the command is empty, as for a record.
     fn reseal_history(&self, image: &Image) -> Vec<Command> {
-        // After a downgrade, the history cannot be written.
-        if image.cluster_version() < HistoryOp::SINCE {
-            return Vec::new();
-        }
         let sealing = self.state().sealing.clone();
         let reseal = |kv: &SharedKeyValue| {
             let key = config_history::config_key(kv.key())?;

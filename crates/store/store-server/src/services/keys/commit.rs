@@ -3,9 +3,7 @@
 use bytes::Bytes;
 use model::is_application_key;
 use store_api::keyspb as pb;
-use store_mvcc::{
-    Caller, DeleteOp, Expectation, Image, KeyRange, KeysOp, Op, PutOp, TxnOp, printable,
-};
+use store_mvcc::{Caller, DeleteOp, Expectation, Image, KeyRange, Op, PutOp, TxnOp, printable};
 use store_raft::convert;
 use tonic::Status;
 
@@ -21,12 +19,6 @@ pub(super) fn prepare(
     request: &pb::CommitRequest,
     write_bytes_max: usize,
 ) -> Result<(TxnOp, Expectation), Status> {
-    if image.cluster_version() < KeysOp::SINCE {
-        return Err(Status::failed_precondition(format!(
-            "skein: this needs every server at version {} or newer; finish the upgrade first",
-            KeysOp::SINCE
-        )));
-    }
     check_limits(&request.writes)?;
     // Like a compare, an expectation reveals the state of its keys.
     let check_read = |range: &KeyRange| image.auth().check_read(caller, range).map_err(auth_error);

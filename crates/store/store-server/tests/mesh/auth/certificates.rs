@@ -4,7 +4,6 @@
 
 use http_body_util::BodyExt;
 use rpc::{Answering, Call, CommonName, Handler, InProcess, Services};
-use store_api::etcdserverpb::downgrade_request::DowngradeAction;
 use store_api::etcdserverpb::kv_client::KvClient;
 use tonic::Streaming;
 use tonic::body::Body;
@@ -221,12 +220,7 @@ fn a_root_without_password_enables_auth_only_with_its_certificate() {
 #[test]
 fn the_last_administrator_with_a_password_cannot_lock_itself_out() {
     store_sim::test(async {
-        // Only 0.2 can be downgraded to 0.1, which knows no certificate users.
-        let settings = crate::harness::NodeSettings {
-            version: model::Version { major: 0, minor: 2 },
-            ..Default::default()
-        };
-        let mesh = Mesh::form_with_settings(1, settings).await;
+        let mesh = Mesh::form(1).await;
         let node = mesh.node(0);
         add_without_password(node, "root").await;
         add_user(node, "", ANN).await.unwrap();
@@ -244,16 +238,9 @@ fn the_last_administrator_with_a_password_cannot_lock_itself_out() {
         assert_lockout(own_certificate.user_delete(delete_ann()).await);
 
         let root = with_certificate(node, "root");
-        let downgrade = || DowngradeRequest {
-            action: DowngradeAction::Validate.into(),
-            version: "0.1".to_owned(),
-        };
-        let mut maintenance = MaintenanceClient::new(root.clone());
-        maintenance.downgrade(downgrade()).await.unwrap();
         AuthClient::new(root)
             .user_delete(delete_ann())
             .await
             .unwrap();
-        assert_lockout(maintenance.downgrade(downgrade()).await);
     });
 }

@@ -1,4 +1,4 @@
-//! The message of a commit is replicated state, from cluster version 0.6 on.
+//! The message of a commit is replicated state.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ async fn messages(mesh: &Mesh, index: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_message_outlasts_a_snapshot_and_restarts_but_not_a_downgrade() {
+fn a_message_outlasts_a_snapshot_and_restarts_and_a_downgrade() {
     store_sim::test(async {
         let settings = NodeSettings {
             has_backend: true,
@@ -35,7 +35,7 @@ fn a_message_outlasts_a_snapshot_and_restarts_but_not_a_downgrade() {
         let session = Session::anonymous(mesh.node(0));
         session.keep("shop/", 3).await;
         let written = session.create(&["other", "shop/a"], "first").await.unwrap();
-        assert!(!written.needs_upgrade && written.keys_without_history == 1);
+        assert_eq!(written.keys_without_history, 1);
         session.put("shop/a", "2").await;
         mesh.node(0).store.snapshot().await;
         until("the log to be purged", async || {
@@ -58,16 +58,16 @@ fn a_message_outlasts_a_snapshot_and_restarts_but_not_a_downgrade() {
 
         let request = DowngradeRequest {
             action: DowngradeAction::Enable.into(),
-            version: "0.5".to_owned(),
+            version: Version::CURRENT.previous().unwrap().to_string(),
         };
         mesh.client(0).downgrade(request).await.unwrap();
         let session = Session::anonymous(mesh.node(0));
-        let written = session.create(&["shop/c"], "too new").await.unwrap();
-        assert!(written.needs_upgrade);
+        session.create(&["shop/c"], "later").await.unwrap();
         mesh.kill(new);
         mesh.start_in_place(new).await;
         for index in [new, 0] {
-            assert_eq!(messages(&mesh, index).await, [""; 4]);
+            let expected = ["later", "forwarded", "", "first"];
+            assert_eq!(messages(&mesh, index).await, expected);
         }
         let [first, second] = [0, new].map(|index| mesh.node(index).store.image());
         assert_eq!(first.key_history(), second.key_history());
