@@ -5,5 +5,6 @@
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod identity;
+mod legacy;
 pub mod records;
 pub mod secrets;

@@ -43,6 +43,7 @@ use crate::key_history::KeyHistory;
 use crate::key_policy::KeyPolicy;
 use crate::key_range::{KeyRange, RangeEnd};
 use crate::lease::Leases;
+use crate::legacy::Rules;
 use crate::stored::SharedKeyValue;
 
 /// The revision of an empty store, as etcd counts: the first write makes revision 2.
@@ -174,6 +175,11 @@ impl Image {
         self.meta
             .version
             .map_or(Version::FIRST, |agreed| agreed.version)
+    }
+
+    /// The rules under which the next proposal is applied.
+    pub(crate) fn rules(&self) -> Rules {
+        Rules::at(self.cluster_version())
     }
 
     /// The auth state: users, roles and whether auth is enabled.

@@ -14,13 +14,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::OrdMap;
-use model::{Version, is_application_key};
+use model::is_application_key;
 
 use crate::changes::KeyEvent;
-use crate::command::keys::{KeysOp, Moment};
+use crate::command::keys::Moment;
 use crate::command::{Command, Op};
 use crate::key_policy::KeyPolicy;
 use crate::key_range::KeyRange;
+use crate::legacy::Rules;
 use crate::prefixes::prefixes_of;
 use crate::stored::SharedKeyValue;
 
@@ -268,14 +269,14 @@ impl KeyHistory {
         since: Moment,
         author: Option<&Arc<str>>,
         message: Option<&Arc<str>>,
-        cluster: Version,
+        rules: Rules,
     ) {
         let key = event.kv.key();
         let Some(scope) = self.scope_of(key) else {
             return;
         };
         let (mut limit, mut changed_by) = (scope.versions, i64::MAX);
-        if cluster >= KeysOp::EVICT_SINCE {
+        if rules.evicts {
             if event.prev.as_ref().is_some_and(|it| event.kv.repeats(it)) {
                 return;
             }

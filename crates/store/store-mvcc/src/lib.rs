@@ -17,6 +17,7 @@ mod key_policy;
 mod key_range;
 mod key_value;
 mod lease;
+mod legacy;
 mod machine;
 mod prefixes;
 mod stored;

@@ -10,7 +10,7 @@ pub(crate) mod leases;
 
 use std::sync::LazyLock;
 
-use model::{CONFIG_PREFIX, Version};
+use model::CONFIG_PREFIX;
 
 use crate::auth::Caller;
 use crate::command::history::HistoryOp;
@@ -27,8 +27,6 @@ use crate::stored::SharedKeyValue;
 
 /// A transaction's ranges may return the whole store once, and this much more.
 const TXN_EXTRA_BYTES: u64 = 64 << 20;
-/// Older members have no such limit, and all must apply the same transactions.
-const TXN_LIMIT_SINCE: Version = Version { major: 0, minor: 4 };
 
 /// The state machine. It applies the log's proposals in order.
 #[derive(Debug, Clone, Default)]
@@ -119,7 +117,7 @@ impl Image {
     /// The same as when it is applied, except for the config guard.
     pub fn read_txn(&self, txn: &TxnOp) -> Result<TxnResult, CommandError> {
         self.check_readable_txn(txn)?;
-        // A local read need not agree with a 0.1 member, so its compares always skip the history.
+        // Only a logged proposal can lack the operation that makes its compares skip the history.
         self.clone().execute_txn(txn, Some(&HistoryOp::default()))
     }
 
@@ -164,7 +162,7 @@ impl Image {
             Command::KeepAlive(op) => Ok(Response::KeepAlive(self.keep_alive(op))),
             Command::Tick(op) => Ok(Response::Tick(self.tick(*op))),
             Command::Auth(op) => {
-                self.auth.change(op, self.cluster_version())?;
+                self.auth.change(op, self.rules())?;
                 Ok(Response::Auth)
             }
             Command::Import(op) => {
@@ -184,8 +182,8 @@ impl Image {
         txn.validate(usize::MAX)?;
         let mut path = Vec::new();
         self.plan(txn, history.is_some(), &mut path)?;
-        let is_limited = count_ranges(txn) > 1
-            && (self.cluster_version() >= TXN_LIMIT_SINCE || txn.is_read_only());
+        let is_limited =
+            count_ranges(txn) > 1 && (self.rules().limits_txn_reads || txn.is_read_only());
         let (before, mut budget) = match is_limited {
             true => (Some(self.clone()), self.resident_bytes() + TXN_EXTRA_BYTES),
             false => (None, u64::MAX),

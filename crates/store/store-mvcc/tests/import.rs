@@ -61,7 +61,7 @@ fn rebuilt(image: &Image) -> Image {
 /// A store with `writes` revisions of its own.
 fn target(writes: usize) -> Machine {
     let mut machine = Machine::new();
-    let (version, downgrade) = (ImportOp::SINCE, false);
+    let (version, downgrade) = (model::Version { major: 0, minor: 2 }, false);
     let set_version = Command::SetClusterVersion(SetVersionOp { version, downgrade });
     run(&mut machine, set_version).unwrap();
     for n in 0..writes {

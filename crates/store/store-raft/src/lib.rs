@@ -14,6 +14,7 @@ mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod health;
+mod legacy;
 mod linger;
 mod log;
 mod membership;

@@ -3,6 +3,8 @@
 //! A host that was given stays. One that was detected is detected again, from the route towards the
 //! servers.
 
+mod legacy;
+
 use std::net::IpAddr;
 
 use mesh_identity::{Profile, Trust};
@@ -81,7 +83,7 @@ pub(super) fn choose(
     };
     match profile.is_advertise_detected {
         Some(_) => routes.detect_again(),
-        None => routes.after_upgrade(),
+        None => legacy::choose(routes),
     }
 }
 
@@ -107,26 +109,6 @@ impl Routes {
         }
         let notice = format!("this machine's address has changed from {previous} to {current}");
         Choice::new(Host::Ip(current), true, Some(notice))
-    }
-
-    /// Version 0.2 did not record whether it had detected the address. One that differs from the
-    /// route may be the outside of a NAT, so it stays.
-    fn after_upgrade(self) -> Choice {
-        let Self {
-            previous,
-            current,
-            is_previous_local,
-            ..
-        } = self;
-        let notice = (!is_previous_local).then(|| format!(
-            "this node advertises {previous}, which is not an address of this machine; if it has \
-             moved, start it once with --advertise"
-        ));
-        Choice::new(
-            Host::Ip(previous),
-            is_previous_local && current == previous,
-            notice,
-        )
     }
 }
 
@@ -174,8 +156,8 @@ mod tests {
                 previous,
                 true,
             ),
-            (moved.after_upgrade(), previous, false),
-            (unchanged.after_upgrade(), previous, true),
+            (legacy::choose(moved), previous, false),
+            (legacy::choose(unchanged), previous, true),
         ] {
             assert_eq!(
                 choice.advertised,

@@ -22,6 +22,7 @@ use tonic::Status;
 
 use crate::identity::authority::Authority;
 use crate::identity::{own_record, stored, users};
+use crate::legacy;
 use crate::records::{self, Change, Records};
 
 /// The file's name in the data directory.
@@ -160,7 +161,6 @@ fn found(
         ca_keys: ca_keys.to_secret(),
         gossip_keys,
         founder,
-        token: None,
         tokens,
         recovery_key,
     };
@@ -196,8 +196,6 @@ pub struct Founding {
     ca_keys: String,
     gossip_keys: GossipKeys,
     founder: IdentityRecord,
-    /// Where version 0.2 keeps its only token.
-    token: Option<TokenRecord>,
     #[serde(default)]
     tokens: Vec<TokenRecord>,
     recovery_key: Option<RecoveryPublicKey>,
@@ -211,8 +209,11 @@ impl Founding {
         // A parser's error could quote a key.
         let damaged =
             || io::Error::other("it is damaged; move the data directory aside and start again");
-        let loaded = std::fs::read(&path)
-            .and_then(|json| serde_json::from_slice::<Self>(&json).map_err(|_| damaged()));
+        let parse = |json: &[u8]| {
+            let stored = serde_json::from_slice(json)?;
+            serde_json::from_value::<Self>(legacy::upgrade_founding(stored))
+        };
+        let loaded = std::fs::read(&path).and_then(|json| parse(&json).map_err(|_| damaged()));
         match loaded {
             Ok(founding) => Ok((founding.founder.id == id).then_some(founding)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -259,7 +260,7 @@ impl Founding {
                 &GossipRecord::new(unix_now()),
                 Some(gossip_keys),
             );
-        for token in self.tokens.iter().chain(&self.token) {
+        for token in &self.tokens {
             change = change.put(&record_key::token(token.id), token, None);
         }
         if let Some(key) = &self.recovery_key {

@@ -2,10 +2,9 @@
 //!
 //! The rules, and the order in which they are checked, are etcd's. A rejected change has no effect.
 
-use model::Version;
-
 use super::{Auth, AuthError, Permission, ROOT, Role, TokenKey, User};
 use crate::key_range::{KeyRange, RangeEnd};
+use crate::legacy::Rules;
 
 /// A change to users or roles, or enabling or disabling auth.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +28,7 @@ pub enum AuthOp {
         /// Its name.
         name: String,
     },
-    /// Sets a user's password. See [`AuthOp::FIRST_PASSWORD_SINCE`] for a user that has none.
+    /// Sets a user's password.
     ChangePassword {
         /// The user.
         name: String,
@@ -87,10 +86,6 @@ impl std::fmt::Debug for PasswordHash {
 }
 
 impl AuthOp {
-    /// From this cluster version on, a user without a password can be given one. Before, as in
-    /// etcd, the change succeeds and sets none.
-    pub const FIRST_PASSWORD_SINCE: Version = Version { major: 0, minor: 3 };
-
     /// Whether the change could increase memory use.
     pub(crate) fn could_grow(&self) -> bool {
         match self {
@@ -111,11 +106,7 @@ impl AuthOp {
 
 impl Auth {
     /// Applies a change.
-    pub(crate) fn change(
-        &mut self,
-        op: &AuthOp,
-        cluster_version: Version,
-    ) -> Result<(), AuthError> {
+    pub(crate) fn change(&mut self, op: &AuthOp, rules: Rules) -> Result<(), AuthError> {
         match op {
             AuthOp::Enable { key } => self.enable(*key),
             AuthOp::Disable => {
@@ -126,9 +117,7 @@ impl Auth {
             }
             AuthOp::AddUser { name, hash } => self.add_user(name, hash.as_ref()),
             AuthOp::DeleteUser { name } => self.delete_user(name),
-            AuthOp::ChangePassword { name, hash } => {
-                self.change_password(name, hash, cluster_version)
-            }
+            AuthOp::ChangePassword { name, hash } => self.change_password(name, hash, rules),
             AuthOp::GrantRole { user, role } => self.grant_role(user, role),
             AuthOp::RevokeRole { user, role } => self.revoke_role(user, role),
             AuthOp::AddRole { name } => self.add_role(name),
@@ -197,11 +186,11 @@ impl Auth {
         &mut self,
         name: &str,
         hash: &PasswordHash,
-        cluster_version: Version,
+        rules: Rules,
     ) -> Result<(), AuthError> {
         let mut user = self.user_to_change(name)?;
         self.revision += 1;
-        if user.password_hash.is_some() || cluster_version >= AuthOp::FIRST_PASSWORD_SINCE {
+        if user.password_hash.is_some() || rules.sets_first_passwords {
             user.password_hash = Some(hash.0.clone());
         }
         user.tokens_from = self.revision;

@@ -1,14 +1,13 @@
 //! What the leader attaches to a config change, so that it is recorded in the same revision.
 
 use bytes::Bytes;
-use model::{ConfigRevision, Version};
+use model::ConfigRevision;
 
 use crate::command::{Op, TxnOp};
 use crate::config_history;
 
 /// Records a command in the [config history](crate::config_history). It needs no permission, does
 /// not show in the response, and makes the command's deletes and compares skip the history.
-/// Version 0.1 skips nothing, so only a proposal that it cannot apply may do so.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HistoryOp {
     /// The version that a put, a delete or the `success` branch makes. `None` if the change has no
@@ -44,7 +43,7 @@ impl TxnOp {
 
 impl HistoryOp {
     /// The first version with a config history.
-    pub const SINCE: Version = Version { major: 0, minor: 2 };
+    pub const SINCE: model::Version = crate::legacy::HISTORY_SINCE;
 
     /// The versions of both branches.
     pub fn versions(&self) -> impl Iterator<Item = &VersionOp> {

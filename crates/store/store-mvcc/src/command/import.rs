@@ -2,8 +2,6 @@
 //!
 //! Every step can be repeated without changing the result, so an importer retries freely.
 
-use model::Version;
-
 use crate::auth::Permission;
 use crate::key_value::KeyValue;
 
@@ -100,9 +98,6 @@ pub struct ImportedUser {
 }
 
 impl ImportOp {
-    /// The first version that can apply an import.
-    pub const SINCE: Version = Version { major: 0, minor: 2 };
-
     /// Whether the step could increase memory use.
     pub(crate) fn could_grow(&self) -> bool {
         match &self.step {

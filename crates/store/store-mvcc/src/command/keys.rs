@@ -5,9 +5,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use model::Version;
 
-/// Accompanies a transaction. Below [`KeysOp::SINCE`] it is ignored, as older members do.
+/// Accompanies a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeysOp {
     /// Rejects the transaction if its keys have changed.
@@ -26,8 +25,7 @@ pub enum KeysOp {
         /// Versions that were replaced up to this moment are dropped.
         through: Moment,
     },
-    /// Drops old versions for space. Below [`KeysOp::EVICT_SINCE`] it acts as [`KeysOp::Trim`],
-    /// which is how older members read it.
+    /// Drops old versions for space.
     Evict {
         /// A part of one policy's prefix.
         prefix: Bytes,
@@ -43,13 +41,6 @@ pub enum KeysOp {
 }
 
 impl KeysOp {
-    /// The cluster version that has these operations and key policies.
-    pub const SINCE: Version = Version { major: 0, minor: 5 };
-    /// The cluster version that has [`KeysOp::Evict`]. From then on, a repeated put adds no version,
-    /// and a trim keeps the version of a current value.
-    pub const EVICT_SINCE: Version = Version { major: 0, minor: 6 };
-    /// The cluster version that records [`Expectation::message`].
-    pub const MESSAGES_SINCE: Version = Version { major: 0, minor: 6 };
     /// The length limit of a message. The history accounts it to each key.
     pub const MESSAGE_BYTES_MAX: usize = 1024;
 }

@@ -5,8 +5,6 @@
 //!
 //! A running store skips too, after its servers were reverted: see [`TxnOp::skip`].
 
-use model::Version;
-
 use crate::command::{Compare, CompareResult, CompareTarget, Op, PutOp, TxnOp};
 use crate::config_history::{RESTORE_KEY, REVERT_KEY};
 use crate::image::Image;
@@ -16,7 +14,7 @@ use crate::stored::SharedKeyValue;
 
 impl TxnOp {
     /// Skips to revision `to`, unless [`Image::last_skip`] has reached `covered_from`. It needs an
-    /// internal caller and cluster version [`Image::SKIPS_SINCE`], and is otherwise a plain write.
+    /// internal caller, and is otherwise a plain write.
     pub fn skip(to: i64, covered_from: i64) -> Self {
         Self {
             compares: vec![Compare {
@@ -31,9 +29,6 @@ impl TxnOp {
 }
 
 impl Image {
-    /// The first version that applies [`TxnOp::skip`].
-    pub const SKIPS_SINCE: Version = Version { major: 0, minor: 5 };
-
     /// The revision after the latest gap, even if that is compacted; 0 if there was none.
     pub fn last_skip(&self) -> i64 {
         self.get(RESTORE_KEY.as_bytes())
@@ -49,7 +44,7 @@ impl Image {
     /// Makes the gap if `txn`, which has just succeeded, is a [`TxnOp::skip`].
     pub(crate) fn apply_skip(&mut self, txn: &TxnOp) {
         if matches!(&txn.success[..], [Op::Put(put)] if put.key == REVERT_KEY)
-            && self.cluster_version() >= Self::SKIPS_SINCE
+            && self.rules().skips_revisions
             && let Some(to) = self.last_revert()
         {
             *self = std::mem::take(self).skipped_to(to.max(1));
@@ -160,7 +155,7 @@ mod tests {
         let mut machine = Machine::new();
         assert_eq!(machine.apply(&skip(1000)).revision, 2);
         let upgrade = Command::SetClusterVersion(SetVersionOp {
-            version: Image::SKIPS_SINCE,
+            version: model::Version { major: 0, minor: 5 },
             downgrade: false,
         });
         machine.apply(&Proposal::internal(upgrade)).result.unwrap();

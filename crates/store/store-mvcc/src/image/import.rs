@@ -244,8 +244,7 @@ impl Image {
     }
 
     fn check_can_begin(&self) -> Result<(), ImportError> {
-        // A downgrade may have been committed since the leader checked the version.
-        if self.cluster_version() < ImportOp::SINCE {
+        if !self.rules().allows_imports {
             return Err(ImportError::invalid("the cluster version is too old"));
         }
         // The reserved keys are contiguous, so any other key is before or after all of them.

@@ -61,13 +61,13 @@ impl Image {
     pub(crate) fn apply_keys_op(&mut self, proposal: &Proposal) -> Result<(), CommandError> {
         match proposal.keys.as_deref() {
             None => {}
-            Some(_) if self.cluster_version() < KeysOp::SINCE => {}
+            Some(_) if !self.rules().keeps_key_history => {}
             Some(KeysOp::Expect(expected)) => {
                 self.check_expectation(expected, &proposal.command)?
             }
             Some(op) => {
                 self.auth.check_root(&proposal.caller)?;
-                self.key_history.apply(op, self.cluster_version());
+                self.key_history.apply(op, self.rules());
             }
         }
         Ok(())
@@ -113,7 +113,7 @@ impl Image {
         if !self.key_policies.is_empty() || !self.key_history.scopes().is_empty() {
             self.record_events(before.revision, proposal, time_ms);
         }
-        if before.version != self.meta.version && self.cluster_version() < KeysOp::MESSAGES_SINCE {
+        if before.version != self.meta.version && !self.rules().keeps_messages {
             self.key_history.drop_messages();
         }
         // The cut-over of an import starts from an image without policies.
@@ -123,7 +123,7 @@ impl Image {
         {
             self.load_policies();
             let revision = self.revision();
-            if self.cluster_version() < KeysOp::SINCE {
+            if !self.rules().keeps_key_history {
                 self.key_history = KeyHistory::default();
             } else {
                 self.key_history
@@ -137,13 +137,11 @@ impl Image {
             Caller::User { name, .. } => Some(name.as_str().into()),
             Caller::Anonymous | Caller::Internal => None,
         });
+        let rules = self.rules();
         let message = match proposal.keys.as_deref() {
-            Some(KeysOp::Expect(expected)) if self.cluster_version() >= KeysOp::MESSAGES_SINCE => {
-                expected.message.as_ref()
-            }
+            Some(KeysOp::Expect(expected)) if rules.keeps_messages => expected.message.as_ref(),
             _ => None,
         };
-        let cluster = self.cluster_version();
         for index in self.position(after + 1)..self.history.len() {
             let changes = &self.history[index];
             let moment = Moment {
@@ -152,7 +150,7 @@ impl Image {
             };
             for event in &changes.events {
                 self.key_history
-                    .record(event, moment, author.as_ref(), message, cluster);
+                    .record(event, moment, author.as_ref(), message, rules);
                 for index in covering(&self.key_policies, event.kv.key()) {
                     let policy = &mut Arc::make_mut(&mut self.key_policies)[index];
                     policy.size += size(&event.kv);

@@ -6,11 +6,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use model::{SERVICE_KEYS_PREFIX, Version};
+use model::SERVICE_KEYS_PREFIX;
 
 use super::{Content, HistoryScope, KeyHistory, Versions};
 use crate::command::keys::{KeysOp, Moment};
 use crate::key_range::KeyRange;
+use crate::legacy::Rules;
 
 /// The most splits of one policy. Beyond that, the oldest one raises the start of its outer scope.
 pub(super) const SPLITS_MAX: usize = 32;
@@ -57,8 +58,7 @@ impl KeyHistory {
         kept
     }
 
-    pub(crate) fn apply(&mut self, op: &KeysOp, version: Version) {
-        let can_evict = version >= KeysOp::EVICT_SINCE;
+    pub(crate) fn apply(&mut self, op: &KeysOp, rules: Rules) {
         match op {
             KeysOp::Expect(_) => {}
             KeysOp::Erase { key, revisions } => self.erase(key, revisions),
@@ -67,11 +67,11 @@ impl KeyHistory {
                 through,
                 spared,
                 keeps_current,
-            } if can_evict => self.evict(prefix, *through, spared, *keeps_current),
+            } if rules.evicts => self.evict(prefix, *through, spared, *keeps_current),
             KeysOp::Trim { prefix, through }
             | KeysOp::Evict {
                 prefix, through, ..
-            } => self.trim(prefix, *through, can_evict),
+            } => self.trim(prefix, *through, rules.evicts),
             KeysOp::DropScope(prefix) => self.drop_scope(prefix),
         }
     }

@@ -6,7 +6,6 @@
 use model::KEY_POLICY_PREFIX;
 
 use crate::auth::{AuthError, Caller, Privileges};
-use crate::command::keys::KeysOp;
 use crate::command::{Command, Op, PutOp, TxnOp};
 use crate::image::Image;
 use crate::key_range::KeyRange;
@@ -54,9 +53,7 @@ impl Image {
     fn check_put(&self, privileges: &Privileges<'_>, put: &PutOp) -> Result<(), AuthError> {
         let key = KeyRange::key(put.key.clone());
         privileges.require_write(&key)?;
-        if put.key.starts_with(KEY_POLICY_PREFIX.as_bytes())
-            && self.cluster_version() >= KeysOp::SINCE
-        {
+        if put.key.starts_with(KEY_POLICY_PREFIX.as_bytes()) && self.rules().protects_policies {
             privileges.require_all()?;
         }
         if put.prev_kv {
@@ -102,7 +99,7 @@ impl Image {
                 .key_policies()
                 .iter()
                 .any(|policy| range.contains(policy.source.key()))
-            && self.cluster_version() >= KeysOp::SINCE
+            && self.rules().protects_policies
         {
             privileges.require_all()?;
         }

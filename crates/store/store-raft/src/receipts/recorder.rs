@@ -2,13 +2,12 @@
 
 use std::collections::HashSet;
 
-use model::Version;
 use planted::Bug;
 use store_mvcc::{CommandError, Machine, Outcome, Proposal, ProposalId, Response};
 
 use super::{Head, Receipts, entry};
+use crate::legacy;
 
-const SINCE: Version = Version { major: 0, minor: 5 };
 /// The index is never pruned below this many ids.
 const IDS_MIN: usize = 4_096;
 
@@ -68,11 +67,7 @@ impl Recorder {
 
     /// Must follow every log entry.
     pub(crate) fn finish_entry(&mut self, machine: &Machine, index: u64) {
-        if machine
-            .meta()
-            .version
-            .is_some_and(|agreed| agreed.version >= SINCE)
-        {
+        if legacy::keeps_receipts(machine.meta()) {
             // Nothing is known about the writes before an upgrade or a restore.
             self.receipts.head.get_or_insert_with(|| Head {
                 horizon: index,

@@ -24,7 +24,7 @@ async fn step(mesh: &Mesh, step: ImportStep) {
 }
 
 async fn begin(mesh: &Mesh) {
-    let (version, downgrade) = (ImportOp::SINCE, false);
+    let (version, downgrade) = (model::Version::CURRENT, false);
     let op = SetVersionOp { version, downgrade };
     propose(mesh, Command::SetClusterVersion(op)).await;
     let begin = ImportStep::Begin {
