@@ -109,6 +109,8 @@ fn generate(
         .out_dir(out.path())
         // Keys and values are zero-copy slices of the receive buffer.
         .bytes(["."])
+        // Few proposals have it, and every one is moved several times.
+        .boxed(".skeinpb.Proposal.keys")
         .service_generator(Box::new(ClientAndServer {
             client: tonic_prost_build::configure()
                 .build_server(false)

@@ -7,12 +7,11 @@ use bytes::Bytes;
 use model::{ConfigRevision, Version};
 use store_api::etcdserverpb as etcd;
 use store_api::mvccpb;
+use store_api::skeinpb as pb;
 use store_mvcc::{
     Command, Compare, CompareResult, CompareTarget, DeleteOp, KeyRange, KeyValue, Op, Proposal,
     ProposalId, PutOp, RangeOp, SetVersionOp, SharedKeyValue, SortOrder, SortTarget, TxnOp,
 };
-
-use crate::messages as pb;
 
 pub(crate) mod auth;
 mod envelope;

@@ -8,8 +8,8 @@ use std::io;
 use bytes::Bytes;
 use prost::Message;
 use store_api::etcdserverpb as etcd;
+use store_api::skeinpb as pb;
 
-use crate::messages as pb;
 use store_disk::BackendContents;
 use store_mvcc::{Image, Machine};
 

@@ -18,7 +18,6 @@ mod legacy;
 mod linger;
 mod log;
 mod membership;
-pub mod messages;
 mod peer_service;
 mod proposal;
 mod provisional;

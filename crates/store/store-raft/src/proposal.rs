@@ -13,13 +13,13 @@ use model::Version;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::raft::ClientWriteResult;
 use prost::Message;
+use store_api::skeinpb as pb;
 use store_mvcc::{Command, Outcome, Proposal};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::convert;
 use crate::linger::Linger;
-use crate::messages as pb;
 use crate::state_machine::Raft;
 use crate::status::counters::AtomicCounters;
 use crate::status::integrity::Integrity;

@@ -17,6 +17,7 @@ use model::Version;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use prost::Message;
+use store_api::skeinpb as pb;
 use store_disk::SnapshotStore;
 use store_mvcc::{Command, Machine, Outcome, Proposal, SCAN_BUDGET};
 
@@ -26,7 +27,6 @@ pub(crate) use self::version::check_version;
 use crate::convert;
 use crate::error::StartError;
 use crate::log::LogStore;
-use crate::messages as pb;
 use crate::receipts::recorder::Recorder;
 use crate::snapshot::{self, Received, SnapshotFile, Values};
 use crate::types::{EncodedBatch, LogId, SnapshotMeta, StoredMembership, Types};

@@ -15,6 +15,7 @@ use model::{MeshId, NodeId, Version};
 use openraft::EntryPayload;
 use openraft::storage::RaftLogStorage;
 use prost::Message;
+use store_api::skeinpb as pb;
 use store_disk::{
     Backend, DataDir, OpenError, SnapshotStore, StagingError, Wal, WalError, WalOptions,
 };
@@ -24,7 +25,6 @@ use crate::backup::restore::{NewCluster, RestoreError, create_cluster};
 use crate::error::StartError;
 use crate::log::salvage::salvage;
 use crate::log::{LogStore, truncated_at};
-use crate::messages as pb;
 use crate::recovery::{self, open_snapshots};
 use crate::state_machine::{Published, State, StateMachine};
 use crate::status::{Member, members};

@@ -1,19 +1,19 @@
 //! Carries an [`Attachment`](pb::Attachment) with a put, a delete or a transaction.
 //!
-//! `Proposal` is released API and cannot get a field. So the command is wrapped in a transaction
-//! whose other branch puts the attachment under the empty key. No client's command has that shape,
-//! because an empty key is rejected before it is proposed.
+//! The command is wrapped in a transaction whose other branch puts the attachment under the empty
+//! key. No client's command has that shape, because an empty key is rejected before it is proposed.
+//! Stored logs have this form, so it stays. Give new data a field of `Proposal` instead.
 
 use bytes::Bytes;
 use model::ConfigRevision;
 use prost::Message;
 use store_api::etcdserverpb as etcd;
 use store_api::etcdserverpb::request_op::Request;
+use store_api::skeinpb as pb;
 use store_api::skeinpb::proposal::Command as Encoded;
 use store_mvcc::{HistoryOp, VersionOp};
 
 use super::{ConvertError, txn_from_pb, txn_to_pb};
-use crate::messages as pb;
 
 /// Adds `attachment` to a proposal. A command that has no keys is left as it is.
 pub fn attach(proposal: &mut pb::Proposal, attachment: &pb::Attachment) {

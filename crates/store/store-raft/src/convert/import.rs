@@ -1,7 +1,7 @@
 //! Converts the steps and the position of an import to and from protobuf.
 //!
-//! The log's `Proposal` and the snapshot's records are released API and cannot get new kinds. Both
-//! therefore carry these messages as the value of the empty key, which no client can write.
+//! The log and the snapshots carry these messages as the value of the empty key, which no client
+//! can write.
 
 use prost::Message;
 use store_api::etcdserverpb as etcd;

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use prost::Message;
 use store_api::keyspb;
 use store_api::keyspb::content::State;
+use store_api::skeinpb::{self as pb, KeysOpKind as Kind};
 use store_mvcc::{
     Content, Expectation, HistoryScope, KeyHistory, KeyVersion, KeysOp, Moment, Unchanged,
 };
 
 use super::ConvertError;
-use crate::messages::{self as pb, KeysOpKind as Kind};
 
 #[derive(Clone, PartialEq, Message)]
 struct Part {

@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use model::ConfigRevision;
 use prost::Message;
 use prost::encoding::decode_varint;
+use store_api::skeinpb as pb;
 use store_api::skeinpb::snapshot_record::Kind;
 use store_mvcc::{
     AgreedVersion, Auth, Image, ImageBuilder, ImageMeta, Import, ImportMeta, KeyHistory, Lease,
@@ -23,7 +24,6 @@ use crate::convert::auth::{auth_from_pb, auth_to_pb};
 use crate::convert::import::{meta_from_row, meta_to_row};
 use crate::convert::keys::{head_part, load_part, version_part};
 use crate::convert::leases::{LEASES_PER_PAGE, leases_from_pb, leases_to_pb};
-use crate::messages as pb;
 use crate::receipts::Receipts;
 
 pub(crate) fn image_meta_to_pb(meta: ImageMeta) -> pb::ImageMeta {

@@ -8,13 +8,13 @@ use std::io;
 use model::Version;
 use openraft::EntryPayload;
 use prost::Message;
+use store_api::skeinpb as pb;
 use store_mvcc::{Command, Image, Machine, Proposal};
 
 use super::{Payload, State};
 use crate::convert;
 use crate::error::StartError;
 use crate::log::LogStore;
-use crate::messages as pb;
 
 /// This binary's version is older than the cluster version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -8,8 +8,8 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt, Stream, StreamExt};
 use prost::Message;
+use store_api::skeinpb as pb;
 use store_raft::PROPOSALS_MAX;
-use store_raft::messages as pb;
 use tonic::Status;
 
 use crate::limits::FORWARD_BATCH_BYTES;

@@ -14,16 +14,13 @@ use futures_util::stream;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use rpc::Channel;
-
-use http::uri::PathAndQuery;
+use store_api::skeinpb as pb;
+use store_api::skeinpb::forward_client::ForwardClient;
 use store_api::verdict::{Proposed, never_processed};
-use store_raft::messages as pb;
 use store_raft::{PROPOSALS_MAX, RaftStatus};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
-use tonic::client::Grpc;
 use tonic::{Request, Status};
-use tonic_prost::ProstCodec;
 
 use crate::limits::{FORWARD_BATCH_BYTES, FORWARD_BATCH_PROPOSALS, FORWARD_RESPONSE_BYTES_MAX};
 
@@ -236,14 +233,9 @@ async fn dispatch_replies<S>(
 where
     S: futures_util::Stream<Item = pb::ProposeManyRequest> + Send + 'static,
 {
-    let mut client = Grpc::new(channel).max_decoding_message_size(FORWARD_RESPONSE_BYTES_MAX);
-    client
-        .ready()
-        .await
-        .map_err(|error| Status::from_error(error.into()))?;
-    let path = PathAndQuery::from_static("/skeinpb.Forward/ProposeMany");
-    let codec = ProstCodec::<_, pb::ProposeManyReply>::default();
-    let mut replies = client.streaming(request, path, codec).await?.into_inner();
+    let mut client =
+        ForwardClient::new(channel).max_decoding_message_size(FORWARD_RESPONSE_BYTES_MAX);
+    let mut replies = client.propose_many(request).await?.into_inner();
     while let Some(message) = replies.message().await? {
         let mut sent = lock(in_flight);
         for numbered in message.replies {

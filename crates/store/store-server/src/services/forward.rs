@@ -9,14 +9,14 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use model::MeshId;
 use prost::Message;
-use rpc::{Answering, Call, MessageLimits, Service};
+use rpc::MessageLimits;
 use store_api::errors;
+use store_api::skeinpb as pb;
 use store_api::skeinpb::failure;
-
+use store_api::skeinpb::forward_server::{Forward, ForwardServer};
 use store_api::skeinpb::propose_reply::Result as Reply;
 use store_api::verdict::Proposed;
 use store_mvcc::Caller;
-use store_raft::messages as pb;
 use store_raft::{Leader, Member, ReadError, Store, convert};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -81,8 +81,11 @@ impl ForwardService {
         }
     }
 
-    pub(crate) fn into_server(self) -> ForwardServer {
-        ForwardServer(Arc::new(self))
+    pub(crate) fn into_server(self) -> ForwardServer<Self> {
+        ForwardServer::new(self).with_limits(MessageLimits {
+            request: FORWARD_BYTES_MAX,
+            ..MessageLimits::default()
+        })
     }
 
     /// Rejects a call for another mesh, which comes from a node with outdated addresses.
@@ -104,47 +107,13 @@ fn mesh_name(mesh: Option<MeshId>) -> String {
     mesh.map_or_else(|| "none".to_owned(), |mesh| mesh.to_string())
 }
 
-/// Not the generated server, because a proposal has more fields than its released type.
-pub(crate) struct ForwardServer(Arc<ForwardService>);
+impl Forward for ForwardService {
+    type ProposeManyStream = BoxStream<'static, Result<pb::ProposeManyReply, Status>>;
 
-impl Service for ForwardServer {
-    const NAME: &'static str = "skeinpb.Forward";
-
-    fn call(&self, call: Call) -> Answering {
-        let service = Arc::clone(&self.0);
-        let limits = MessageLimits {
-            request: FORWARD_BYTES_MAX,
-            ..MessageLimits::default()
-        };
-        match rpc::method(&call) {
-            "ProposeMany" => {
-                rpc::both_stream(call, limits, |it| async move { service.propose_many(it) })
-            }
-            "ReadIndex" => rpc::unary(
-                call,
-                limits,
-                |it| async move { service.read_index(it).await },
-            ),
-            "Join" => rpc::unary(call, limits, |it| async move { service.join(it).await }),
-            "ChangeMembers" => rpc::unary(call, limits, |it| async move {
-                service.change_members(it).await
-            }),
-            "Introduce" => rpc::unary(call, limits, |it| async move { service.introduce(it) }),
-            "ShareKeys" => rpc::unary(
-                call,
-                limits,
-                |it| async move { service.share_keys(it).await },
-            ),
-            _ => rpc::no_such_method(&call),
-        }
-    }
-}
-
-impl ForwardService {
-    fn propose_many(
+    async fn propose_many(
         &self,
         request: Request<Streaming<pb::ProposeManyRequest>>,
-    ) -> Result<Response<BoxStream<'static, Result<pb::ProposeManyReply, Status>>>, Status> {
+    ) -> Result<Response<Self::ProposeManyStream>, Status> {
         self.check_mesh(&request)
             .map_err(|status| Proposed::No.mark(status))?;
         let service = Arc::new(self.clone());
@@ -219,7 +188,7 @@ impl ForwardService {
     }
 
     /// Needs no mesh check: nothing in the response is secret to a peer.
-    fn introduce(
+    async fn introduce(
         &self,
         _: Request<pb::IntroduceRequest>,
     ) -> Result<Response<pb::IntroduceReply>, Status> {
