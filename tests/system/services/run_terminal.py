@@ -53,10 +53,11 @@ class FakeNode:
         while True:
             session, _ = self.listener.accept()
             for line in session.makefile():
-                match json.loads(line)["type"]:
-                    case "open":
+                message = json.loads(line)
+                match message["type"]:
+                    case "open" if "workload" not in message:
                         session.sendall(b'{"type":"accepted","proxy":"127.0.0.1:1"}\n')
-                    case "open_extended":
+                    case "open":
                         session.sendall(b'{"type":"attached","egress":null,"short_names":[]}\n')
                     case "drain":
                         self.draining.put(session)

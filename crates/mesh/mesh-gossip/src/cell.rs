@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Chitchat adopts every node that any message names, so one stray message would merge two cells.
-//! Messages of cell 0 have no prefix, because versions before 0.3 know no other cell.
+//! Messages of cell 0 have no prefix.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -31,7 +31,7 @@ pub struct Cell {
 }
 
 impl CellId {
-    /// Cell 0: the servers, the nodes before version 0.3, and all nodes of a small mesh.
+    /// Cell 0: the servers, and all nodes of a small mesh.
     pub const SERVERS: Self = Self(0);
     /// A new agent gossips with no node until it has been assigned a cell.
     pub const UNASSIGNED: Self = Self(u64::MAX);

@@ -5,14 +5,13 @@
 //! whole cell, and reports its suspects to its own. Every node then pings the suspects itself,
 //! directly and through helpers, and declares one down only on its own evidence.
 //!
-//! Older versions watch no successor, so their heartbeats in chitchat's digests are followed instead.
 //! Time is counted in ticks, so a pause of this process does not count as a peer's silence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use crate::cell::CellId;
-use crate::transport::ping::{IncarnationId, PingMessage, Protocol, SUSPECTS_MAX};
+use crate::transport::ping::{IncarnationId, PingMessage, SUSPECTS_MAX};
 
 /// While a check is open, the detector is advanced this many times per gossip interval.
 pub(crate) const TICKS_PER_INTERVAL: u32 = 3;
@@ -39,13 +38,6 @@ const PINGS_PER_TICK_MAX: usize = 256;
 /// Further cells take turns.
 const CELLS_PER_ROUND_MAX: usize = 1024;
 
-/// A peer of an older version is a suspect after this many ticks without a heartbeat.
-const STALLED_TICKS: u32 = 3 * TICKS_PER_INTERVAL;
-
-/// It needs this many heartbeats to count as alive without a pong. Fewer may be a dead node's last
-/// ones, which are still spreading.
-const HEARTBEATS_MIN: u32 = 3;
-
 /// Messages with their destinations.
 pub(crate) type Outgoing = Vec<(SocketAddr, PingMessage)>;
 
@@ -55,7 +47,6 @@ pub(crate) struct Target {
     pub(crate) id: IncarnationId,
     pub(crate) address: SocketAddr,
     pub(crate) cell: CellId,
-    pub(crate) protocol: Protocol,
     /// Its highest heartbeat in any digest.
     pub(crate) heartbeat: u64,
 }
@@ -68,8 +59,6 @@ pub(crate) struct Detector {
     observers: Vec<SocketAddr>,
     peers: BTreeMap<IncarnationId, Watched>,
     cells: BTreeMap<CellId, BTreeSet<IncarnationId>>,
-    /// The live peers of older versions, with their ticks since the last heartbeat or pong.
-    older: BTreeMap<IncarnationId, u32>,
     checks: BTreeMap<IncarnationId, Check>,
     /// Selects members in turn. It starts at a different value on each node.
     turn: usize,
@@ -81,8 +70,6 @@ struct Watched {
     target: Target,
     /// `None` until its first check has ended.
     is_alive: Option<bool>,
-    /// New heartbeats since it was last found down.
-    heartbeats: u32,
 }
 
 /// A wait for a pong.
@@ -111,7 +98,6 @@ impl Detector {
             observers: Vec::new(),
             peers: BTreeMap::new(),
             cells: BTreeMap::new(),
-            older: BTreeMap::new(),
             checks: BTreeMap::new(),
             turn: usize::from(local.node.0 as u16),
             changed: BTreeSet::new(),
@@ -148,20 +134,13 @@ impl Detector {
             let peer = Watched {
                 target,
                 is_alive: None,
-                heartbeats: 0,
             };
             self.peers.insert(id, peer);
             self.cells.entry(target.cell).or_default().insert(id);
             return self.check(id, Cause::Routine);
         };
-        if target.heartbeat <= std::mem::replace(&mut peer.target, target).heartbeat {
-            return;
-        }
-        peer.heartbeats = peer.heartbeats.saturating_add(1);
-        let is_alive = peer.is_alive == Some(true);
-        if target.protocol < Protocol::Ring && (is_alive || peer.heartbeats >= HEARTBEATS_MIN) {
-            self.conclude(id, true);
-        } else if !is_alive {
+        let before = std::mem::replace(&mut peer.target, target);
+        if target.heartbeat > before.heartbeat && peer.is_alive != Some(true) {
             self.check(id, Cause::Routine);
         }
     }
@@ -171,7 +150,6 @@ impl Detector {
             return;
         };
         self.checks.remove(&id);
-        self.older.remove(&id);
         let members = self.cells.entry(peer.target.cell).or_default();
         members.remove(&id);
         if members.is_empty() {
@@ -184,16 +162,9 @@ impl Detector {
         self.peers.get(&id)?.is_alive
     }
 
-    /// The oldest protocol among the live peers.
-    pub(crate) fn oldest_protocol(&self) -> Protocol {
-        let older = self.older.keys().filter_map(|id| self.peers.get(id));
-        let oldest = older.map(|peer| peer.target.protocol).min();
-        oldest.unwrap_or(Protocol::Ring)
-    }
-
     /// Whether [`Detector::tick`] has anything to do.
     pub(crate) fn needs_ticks(&self) -> bool {
-        !self.checks.is_empty() || !self.older.is_empty()
+        !self.checks.is_empty()
     }
 
     pub(crate) fn has_changes(&self) -> bool {
@@ -232,7 +203,7 @@ impl Detector {
             if index % stride != phase && cell != self.cell {
                 continue;
             }
-            let ring = Vec::from_iter(self.ring(cell).map(|peer| peer.id));
+            let ring = Vec::from_iter(self.members(cell, true).map(|peer| peer.id));
             due.extend(in_turn(&ring, turn).next());
             if cell == self.cell {
                 let successor = ring.partition_point(|id| *id < self.local);
@@ -250,11 +221,6 @@ impl Detector {
 
     /// Advances the open checks by one tick.
     pub(crate) fn tick(&mut self) -> Outgoing {
-        self.older.values_mut().for_each(|silence| *silence += 1);
-        let stalled = self.older.iter().filter(|it| *it.1 >= STALLED_TICKS);
-        for id in Vec::from_iter(stalled.map(|(id, _)| *id)) {
-            self.check(id, Cause::Suspicion);
-        }
         let (mut suspects, mut failing) = (Vec::new(), BTreeSet::new());
         for (id, check) in Vec::from_iter(self.checks.iter().map(|(id, check)| (*id, *check))) {
             let peer = &self.peers[&id];
@@ -286,8 +252,7 @@ impl Detector {
             self.checks.entry(id).and_modify(|check| check.pings += 1);
             let target = self.peers[&id].target;
             outgoing.push((target.address, PingMessage::Ping(id)));
-            if target.protocol == Protocol::Ring && pings > 0 && pings.is_multiple_of(REPEAT_TICKS)
-            {
+            if pings > 0 && pings.is_multiple_of(REPEAT_TICKS) {
                 let helpers = helpers.entry(target.cell);
                 let helpers = helpers.or_insert_with(|| self.responsive(target.cell).collect());
                 let first = self.turn.wrapping_add(pings as usize);
@@ -334,12 +299,6 @@ impl Detector {
             return;
         };
         self.checks.remove(&id);
-        self.older.remove(&id);
-        if !is_alive {
-            peer.heartbeats = 0;
-        } else if peer.target.protocol < Protocol::Ring {
-            self.older.insert(id, 0);
-        }
         if peer.is_alive.replace(is_alive) != Some(is_alive) {
             self.changed.insert(id);
         }
@@ -351,15 +310,10 @@ impl Detector {
         peers.filter_map(move |peer| (peer.is_alive == Some(is_alive)).then_some(peer.target))
     }
 
-    fn ring(&self, cell: CellId) -> impl Iterator<Item = Target> {
-        let alive = self.members(cell, true);
-        alive.filter(|peer| peer.protocol == Protocol::Ring)
-    }
-
     /// The members of the ring that have not missed several pings.
     fn responsive(&self, cell: CellId) -> impl Iterator<Item = SocketAddr> {
         let is_late = |id| (self.checks.get(&id)).is_some_and(|it| it.pings >= REPEAT_TICKS);
-        let ring = self.ring(cell);
+        let ring = self.members(cell, true);
         ring.filter_map(move |peer| (!is_late(peer.id)).then_some(peer.address))
     }
 }

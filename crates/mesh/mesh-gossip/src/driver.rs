@@ -29,7 +29,6 @@ use crate::metrics::GossipMetrics;
 use crate::peers::Peers;
 use crate::relayed::{RelayQueue, SelfReport};
 use crate::shares::{PeerShares, SHARES_KEY};
-use crate::transport::ping::Protocol;
 use crate::transport::return_paths::Announcer;
 use crate::transport::socket::Link;
 
@@ -301,13 +300,11 @@ impl Driver {
             self.exchanges.request_push();
         }
         let published = self.channels.reports.borrow_and_update().clone();
-        let oldest = self.view.detector.oldest_protocol();
-        let writes = self.outbox.update(published, oldest);
+        let writes = self.outbox.update(published);
         engine.write_reports(&writes).await;
         self.counters
             .reports_written
             .inc_by(writes.reports.len() as u64);
-        // A lease renewal can wait for the next interval.
         if !writes.reports.is_empty() {
             self.exchanges.request_push();
         }
@@ -328,9 +325,7 @@ impl Driver {
     }
 
     async fn publish_peers(&mut self, engine: &Engine) {
-        let is_changed = self.view.refresh(engine).await;
-        // Older versions judge this node by its heartbeats, and need a steady flow of digests.
-        if is_changed || self.view.detector.oldest_protocol() < Protocol::Ring {
+        if self.view.refresh(engine).await {
             self.exchanges.activate();
         }
         let decoded = self.view.membership.take_decoded();

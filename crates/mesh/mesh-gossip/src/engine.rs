@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use crate::health_reports::{LEASE_KEY, Writes};
 use crate::membership::NodeSnapshot;
 use crate::relayed::Position;
-use crate::transport::ping::{IncarnationId, PING_KEY, RUN_KEY};
+use crate::transport::ping::{IncarnationId, RUN_KEY};
 use crate::transport::socket::{Link, SealedTransport};
 
 /// The chitchat cluster id. All meshes share it; they are distinguished by key and mesh id.
@@ -92,9 +92,9 @@ impl Engine {
         local: LocalNode,
         values: &BTreeMap<&'static str, String>,
     ) -> Self {
-        // Keys arrive in this order, so no peer mistakes this node for an older version.
+        // Keys arrive in this order, so a peer has the lease and the run before the identity.
         let (zero, run) = ("0".to_owned(), local.position.generation.to_string());
-        let markers = [(&LEASE_KEY, &zero), (&PING_KEY, &zero), (&RUN_KEY, &run)];
+        let markers = [(&LEASE_KEY, &zero), (&RUN_KEY, &run)];
         let values = markers.into_iter().chain(values);
         let values = values.map(|(key, value)| ((*key).to_owned(), value.clone()));
         link.set_incarnation(local.id());

@@ -1,8 +1,7 @@
 //! Health reports as gossip keys: which to write, and which to decode again. Does no I/O.
 //!
 //! Each cluster's report is one key, written only when it changes. The reports of a live node stay
-//! fresh until it declares that they have lapsed. While a 0.2 agent is alive, a lease key is renewed
-//! for it.
+//! fresh until it declares that they have lapsed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,8 +9,6 @@ use std::time::{Duration, Instant};
 use chitchat::NodeState;
 use mesh_health::{PeerReports, REPORT_LEASE, ReceivedReport, Report, Reports};
 use model::NodeId;
-
-use crate::transport::ping::{Protocol, RUN_KEY};
 
 /// A report's gossip key is this prefix followed by the cluster's `namespace/name`.
 const HEALTH_PREFIX: &str = "health/";
@@ -28,7 +25,8 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(REPORT_LEASE.as_secs() / 3)
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Published {
     reports: Reports,
-    /// The renewal period in which they were published.
+    /// The period in which they were published. A new one wakes the driver, so that unchanged
+    /// reports do not lapse.
     renewal: u64,
 }
 
@@ -52,7 +50,6 @@ pub(crate) struct Writes {
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     written: Reports,
-    renewal: u64,
     /// The last value of [`LEASE_KEY`].
     lease: u64,
 }
@@ -62,20 +59,15 @@ impl Outbox {
         !self.written.is_empty()
     }
 
-    /// The writes that bring the gossip state up to `published`, for peers as old as `oldest`.
-    pub(crate) fn update(&mut self, published: Published, oldest: Protocol) -> Writes {
-        let Published { reports, renewal } = published;
-        let mut writes = Writes::default();
-        let renew = oldest < Protocol::Ring && renewal != self.renewal && !reports.is_empty();
-        if renew {
-            self.renewal = renewal;
-        }
+    /// The writes that bring the gossip state up to `published`.
+    pub(crate) fn update(&mut self, published: Published) -> Writes {
+        let (reports, mut writes) = (published.reports, Writes::default());
         for change in reports.changed_since(&self.written) {
             let key = format!("{HEALTH_PREFIX}{}", change.cluster);
             writes.reports.push((key, change.now.map(Report::encode)));
         }
         // A deletion alone raises no event on the peers.
-        if renew || writes.reports.iter().any(|(_, text)| text.is_none()) {
+        if writes.reports.iter().any(|(_, text)| text.is_none()) {
             self.lease += 1;
             writes.lease = Some(self.lease.to_string());
         }
@@ -108,8 +100,7 @@ impl Inbox {
         }
         self.gc_version = gc_version;
         let read = std::mem::replace(&mut self.version, state.max_version());
-        let has_lapsed = state.get(LAPSED_KEY).is_some_and(|it| !it.is_empty());
-        self.reports.is_held = state.contains_key(RUN_KEY) && !has_lapsed;
+        self.reports.is_held = state.get(LAPSED_KEY).is_none_or(str::is_empty);
         let mut decoded = 0;
         // Chitchat has no index by version, and its listeners are not called for deletions.
         let keys = state.key_values_including_deleted();

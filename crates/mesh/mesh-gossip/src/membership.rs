@@ -14,7 +14,7 @@ use crate::health_reports::Inbox;
 use crate::metadata::{IDENTITY_KEY, NodeMetadata, STATE_KEY};
 use crate::peers::{Liveness, Peer, Peers, Via};
 use crate::shares::{PeerShares, SHARES_KEY};
-use crate::transport::ping::{IncarnationId, Protocol, RUN_KEY};
+use crate::transport::ping::{IncarnationId, RUN_KEY};
 
 /// The gossip key that a node sets when it leaves gracefully.
 pub(crate) const LEFT_KEY: &str = "left";
@@ -71,7 +71,6 @@ struct Incarnation {
     /// When its metadata arrived.
     first_seen: Instant,
     via: Via,
-    protocol: Protocol,
     heartbeat: u64,
     /// The generation with which its process started.
     generation: u64,
@@ -123,7 +122,6 @@ impl Membership {
                 id: IncarnationId { node, generation },
                 address: id.gossip_advertise_addr,
                 cell: self.cell,
-                protocol: incarnation.protocol,
                 heartbeat: incarnation.heartbeat,
             })
         })
@@ -236,7 +234,6 @@ impl Incarnation {
                 CellId::SERVERS => Via::Gossip,
                 _ => Via::Cell,
             },
-            protocol: Protocol::Pings,
             heartbeat: 0,
             generation: 0,
             live_since: None,
@@ -273,7 +270,6 @@ impl Incarnation {
         self.left = state.contains_key(LEFT_KEY);
         let run = state.get(RUN_KEY).and_then(|run| run.parse().ok());
         self.generation = run.unwrap_or(snapshot.id.generation_id);
-        self.protocol = run.map_or(Protocol::Pings, |_| Protocol::Ring);
         if let Some(identity) = state.get(IDENTITY_KEY) {
             match NodeMetadata::decode(identity, state.get(STATE_KEY)) {
                 Ok(metadata) if metadata.identity.node_id == node => self.metadata = Some(metadata),

@@ -14,7 +14,7 @@ use crate::detector::{Detector, Target};
 use crate::membership::UpdateContext;
 use crate::metadata::NodeMetadata;
 use crate::peers::{Liveness, Peer, Via};
-use crate::transport::ping::{IncarnationId, Protocol};
+use crate::transport::ping::IncarnationId;
 
 /// What a node reports about itself to the relay.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -101,7 +101,6 @@ impl Relayed {
             id: self.id(),
             address: address.filter(|_| self.liveness.is_none())?,
             cell: self.position.cell,
-            protocol: Protocol::Ring,
             heartbeat: 0,
         })
     }

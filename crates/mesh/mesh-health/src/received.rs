@@ -1,7 +1,7 @@
 //! The reports received from one peer, and their expiry.
 //!
-//! A peer holds one lease for all its reports, so unchanged reports are never sent again. A 0.2 agent
-//! renews it on a timer. Until the lease has arrived, each report expires on its own.
+//! A peer holds one lease for all its reports, so unchanged reports are never sent again. Until
+//! the lease has arrived, each report expires on its own.
 
 use std::time::{Duration, Instant};
 

@@ -43,12 +43,6 @@ pub(crate) fn slot_in(address: Ipv6Addr) -> u64 {
     u64::from(address.segments()[7]) % SLOTS
 }
 
-/// The address with which a node of release 0.3 registered the workload `id`.
-pub(crate) fn session_address(service: &ResourceName, uid: u32, id: &str) -> IpAddr {
-    let bits = hash(&format!("workload {service} {uid} {id}")) >> 64;
-    workload_ip(u64::try_from(bits).expect("64 bits"))
-}
-
 /// A positive lease id.
 pub(crate) fn lease_id(node: &NodeName) -> i64 {
     let bits = hash(&format!("lease {node}")) >> 65;

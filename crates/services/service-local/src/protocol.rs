@@ -28,14 +28,12 @@ pub const MAX_DESCRIPTORS: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum RunMessage {
-    /// The first message. [`Open::message`] chooses between this and [`Self::OpenExtended`].
-    Open(Open),
-    /// The first message, if it has fields that a node must not ignore. Release 0.2 closes the
-    /// connection without a response.
+    /// The first message. A holder of release 0.6 calls it `open_extended` if it uses certain fields.
     ///
     /// For a workload, the first descriptor is the listener for its calls. Any others are sockets
     /// that the node only stores for [`Self::Reclaim`].
-    OpenExtended(Open),
+    #[serde(alias = "open_extended")]
+    Open(Open),
     /// Asks for the descriptors of a resumable workload of the same user. It is the only message
     /// of its connection, and changes nothing.
     Reclaim {
@@ -203,26 +201,9 @@ pub struct Open {
     /// Its network namespace, unless it shares the machine's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workload: Option<Workload>,
-    /// The holder asks for the Service's Settings. Release 0.2 ignores this.
+    /// The holder asks for the Service's Settings.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_settings: bool,
-}
-
-impl Open {
-    /// The message that opens the session. An older node accepts it only if it can serve all of it.
-    pub fn message(&self) -> RunMessage {
-        let is_extended = |it: &Instance| {
-            matches!(it.listen, Listen::Address(_))
-                || !it.ports.is_empty()
-                || it.name.is_some()
-                || it.reports_health
-        };
-        if self.workload.is_some() || self.instance.as_ref().is_some_and(is_extended) {
-            RunMessage::OpenExtended(self.clone())
-        } else {
-            RunMessage::Open(self.clone())
-        }
-    }
 }
 
 /// A network namespace, all of whose calls have the identity of one service.
@@ -349,25 +330,11 @@ mod tests {
     }
 
     #[test]
-    fn an_older_node_is_sent_only_what_it_can_serve() {
-        let kind = |change: fn(&mut Open, &mut Instance)| {
-            let mut open = serde_json::from_str(r#"{"namespace":"a","service":"b"}"#).unwrap();
-            let mut instance = Instance::new(Listen::Port(80));
-            change(&mut open, &mut instance);
-            open.instance = Some(instance);
-            serde_json::to_value(open.message()).unwrap()["type"].clone()
-        };
-        assert_eq!(kind(|_, it| it.weight = 2), "open");
-        for extended in [
-            kind(|it, _| {
-                it.workload = serde_json::from_str(r#"{"id":"","is_resumable":false}"#).ok()
-            }),
-            kind(|_, it| it.listen = Listen::Address(([192, 0, 2, 1], 80).into())),
-            kind(|_, it| it.ports = serde_json::from_str(r#"[{"number":81}]"#).unwrap()),
-            kind(|_, it| it.name = Some("a".to_owned())),
-            kind(|_, it| it.reports_health = true),
-        ] {
-            assert_eq!(extended, "open_extended");
+    fn both_first_messages_of_release_0_6_open_a_session() {
+        for kind in ["open", "open_extended"] {
+            let text = format!(r#"{{"type":"{kind}","namespace":"a","service":"b"}}"#);
+            let message = serde_json::from_str(&text).unwrap();
+            assert!(matches!(message, RunMessage::Open(open) if open.service == "b"));
         }
     }
 

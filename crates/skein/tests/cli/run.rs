@@ -76,9 +76,7 @@ impl FakeNode {
         let (stream, _) = wait_for("a connection", || self.listener.accept().ok());
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut session = Session(BufReader::new(stream));
-        assert!(
-            matches!(session.receive(), RunMessage::Open(open) | RunMessage::OpenExtended(open) if open.service == "api")
-        );
+        assert!(matches!(session.receive(), RunMessage::Open(open) if open.service == "api"));
         session.send(response);
         session
     }
@@ -302,14 +300,4 @@ fn the_probe_commands_verdict_reaches_every_session() {
     assert_eq!(session.receive(), unhealthy);
     drop(session);
     assert_eq!(node.accept().receive(), unhealthy);
-}
-
-#[test]
-fn a_node_that_ignores_new_requests_is_reported_as_too_old() {
-    let FakeNode { dir, listener } = FakeNode::new();
-    std::thread::spawn(move || listener.incoming().for_each(drop));
-    let mut command = skein(&["run", "api", "-ojson", "--port=a=1", "--", "echo"]);
-    let result = finish(command.env("SKEIN_SERVICE_SOCKET", dir.path().join("socket")));
-    assert_eq!((result.code, result.text()), (1, ""));
-    assert!(result.error().to_string().contains("upgrade it to 0.3"));
 }

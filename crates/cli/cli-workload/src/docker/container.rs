@@ -349,7 +349,7 @@ impl Task {
             Event::Waiting(reason) => tracing::info!("waiting for {reason}"),
             Event::Registered => tracing::info!("registered"),
             Event::Warning(message) => tracing::warn!("{message}"),
-            Event::Failed(error @ (SessionError::Refused(_) | SessionError::Unsupported)) => {
+            Event::Failed(error @ SessionError::Refused(_)) => {
                 self.report(&error);
             }
             _ => {}

@@ -12,7 +12,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use proxy_config::compiled::is_dns_label;
-use service_local::protocol::{NodeMessage, Open, RefusalKind};
+use service_local::protocol::{NodeMessage, Open, RefusalKind, RunMessage};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -149,7 +149,7 @@ impl Volumes {
 /// A Service that may not run here has no files. Returns `None` if the node does not know.
 async fn fetch(node: &Node, open: &Open) -> Option<Values> {
     let mut channel = node.connect().await.ok()?;
-    channel.send(&open.message()).ok()?;
+    channel.send(&RunMessage::Open(open.clone())).ok()?;
     loop {
         match channel.receive().await.ok()? {
             NodeMessage::Settings(settings) => return Some(settings.files.into()),

@@ -20,9 +20,6 @@ use tokio::time::{Instant, sleep_until};
 /// The least time between two attempts. Calls wait for the session, so it is short.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_AFTER_REFUSAL: Duration = Duration::from_secs(1);
-/// Release 0.2 closes the connection on a request that it does not know. So does a node that is
-/// stopping, but not this many times in a row.
-const MAX_IGNORED_REQUESTS: u32 = 10;
 
 // Where the node is, and who runs it.
 #[derive(Debug, Clone, clap::Args)]
@@ -94,11 +91,6 @@ pub(crate) enum SessionError {
     Untrusted(SocketAddress, u32),
     #[error("lost the connection to the node: {0}")]
     Lost(#[from] io::Error),
-    #[error(
-        "the node does not understand the request; upgrade it to 0.3 for --isolate, containers, \
-         several or named ports, --name, --address and --probe-command"
-    )]
-    Unsupported,
     #[error(transparent)]
     Refused(Refusal),
 }
@@ -114,7 +106,7 @@ impl From<SessionError> for CommandError {
     fn from(error: SessionError) -> Self {
         let kind = match &error {
             SessionError::Connect(..) | SessionError::Lost(_) => ErrorKind::Unreachable,
-            SessionError::Untrusted(..) | SessionError::Unsupported => ErrorKind::Failed,
+            SessionError::Untrusted(..) => ErrorKind::Failed,
             SessionError::Refused(refusal) => match refusal.kind {
                 RefusalKind::NotFound => ErrorKind::NotFound,
                 RefusalKind::Denied => ErrorKind::Refused,
@@ -132,8 +124,6 @@ pub(crate) struct Session {
     identity: Identity,
     connection: Option<Connection>,
     next_attempt: Instant,
-    /// How many connections in a row the node has closed without a message.
-    ignored_requests: u32,
     health: Option<RunMessage>,
     problems: Option<RunMessage>,
     /// [`Event::Drained`] is still to come.
@@ -147,7 +137,6 @@ pub(crate) struct Session {
 
 struct Connection {
     channel: Channel,
-    has_response: bool,
     is_accepted: bool,
     keys: Option<Keys>,
 }
@@ -160,7 +149,6 @@ impl Session {
             identity,
             connection: None,
             next_attempt: Instant::now(),
-            ignored_requests: 0,
             health: None,
             problems: None,
             is_draining: false,
@@ -286,7 +274,6 @@ impl Session {
             Identity::Descendants(_) => channel.receive().await?,
             Identity::Namespace(attachment) => attachment.receive(channel).await?,
         };
-        connection.has_response = true;
         let mut accept = |proxy, short_names| {
             connection.is_accepted = true;
             for message in self
@@ -341,7 +328,8 @@ impl Session {
         self.next_attempt = Instant::now() + RECONNECT_INTERVAL;
         let mut channel = self.node.connect().await?;
         let descriptors = self.attachment().map(Attachment::descriptors).transpose()?;
-        channel.send_with(&self.open.message(), descriptors.unwrap_or_default())?;
+        let open = RunMessage::Open(self.open.clone());
+        channel.send_with(&open, descriptors.unwrap_or_default())?;
         // The node must know these before it chooses a version, or hosts the instance.
         let drain = self.is_suspended.then_some(RunMessage::Drain);
         for message in self.settings_state.iter().chain(&drain) {
@@ -349,24 +337,13 @@ impl Session {
         }
         self.connection = Some(Connection {
             channel,
-            has_response: false,
             is_accepted: false,
             keys: None,
         });
         Ok(())
     }
 
-    fn on_error(&mut self, mut error: SessionError) -> SessionError {
-        let is_extended = matches!(self.open.message(), RunMessage::OpenExtended(_));
-        self.ignored_requests = match &self.connection {
-            Some(connection) if is_extended && !connection.has_response => {
-                self.ignored_requests.saturating_add(1)
-            }
-            _ => 0,
-        };
-        if self.ignored_requests >= MAX_IGNORED_REQUESTS {
-            error = SessionError::Unsupported;
-        }
+    fn on_error(&mut self, error: SessionError) -> SessionError {
         // A node that is shutting down is unavailable, and its successor follows at once.
         let is_unavailable =
             matches!(&error, SessionError::Refused(it) if it.kind == RefusalKind::Unavailable);

@@ -16,7 +16,6 @@ fn target(node: usize, cell: u64) -> Target {
         id: id(node),
         address: address(node),
         cell: CellId(cell),
-        protocol: Protocol::Ring,
         heartbeat: 1,
     }
 }
@@ -205,32 +204,20 @@ fn more_checks_than_pings_take_turns() {
 }
 
 #[test]
-fn heartbeats_keep_only_a_peer_of_an_older_version_alive() {
-    for protocol in [Protocol::Pings, Protocol::Ring] {
-        let mut detector = Detector::new(id(0), CellId::SERVERS);
-        let mut peer = Target {
-            protocol,
-            ..target(1, 0)
-        };
-        let mut sent = Outgoing::new();
-        for _ in 0..2 * TIMEOUT_TICKS {
-            peer.heartbeat += 1;
-            detector.set_members([peer]);
-            sent.extend(detector.tick());
-        }
-        assert_eq!(detector.is_alive(id(1)), Some(protocol < Protocol::Ring));
-        assert_eq!(detector.oldest_protocol(), protocol);
-        for _ in 0..STALLED_TICKS + TIMEOUT_TICKS - SUSPECT_TICKS {
-            sent.extend(detector.tick());
-        }
-        assert_eq!(detector.is_alive(id(1)), Some(false));
-        assert!(!sent.is_empty());
-        assert!(sent.iter().all(|it| it.1 == PingMessage::Ping(id(1))));
-
+fn heartbeats_do_not_keep_a_peer_alive() {
+    let mut detector = Detector::new(id(0), CellId::SERVERS);
+    let (mut peer, mut sent) = (target(1, 0), Outgoing::new());
+    for _ in 0..2 * TIMEOUT_TICKS {
         peer.heartbeat += 1;
         detector.set_members([peer]);
-        assert_eq!(detector.is_alive(id(1)), Some(false), "a late heartbeat");
+        sent.extend(detector.tick());
     }
+    assert_eq!(detector.is_alive(id(1)), Some(false));
+    assert!(!sent.is_empty());
+    assert!(
+        sent.iter()
+            .all(|(_, message)| *message == PingMessage::Ping(id(1)))
+    );
 }
 
 #[test]

@@ -37,9 +37,9 @@ impl Pipeline {
     }
 
     /// Publishes at this second. Returns how many reports were written, and how many decoded.
-    fn publish(&mut self, second: u64, oldest: Protocol) -> (usize, usize) {
+    fn publish(&mut self, second: u64) -> (usize, usize) {
         let published = Published::new(self.reports.clone(), Duration::from_secs(second));
-        let writes = self.outbox.update(published, oldest);
+        let writes = self.outbox.update(published);
         crate::engine::apply(&writes, &mut self.state);
         (writes.reports.len(), self.read(second))
     }
@@ -62,40 +62,34 @@ impl Pipeline {
 #[test]
 fn only_changes_are_written_and_decoded_and_the_lease_keeps_the_rest_fresh() {
     let mut path = Pipeline::new();
-    assert_eq!(path.publish(0, Protocol::Pings), (CLUSTERS, CLUSTERS));
+    assert_eq!(path.publish(0), (CLUSTERS, CLUSTERS));
     for second in 1..=200 {
-        assert_eq!(path.publish(second, Protocol::Pings), (0, 0));
+        assert_eq!(path.publish(second), (0, 0));
         assert!(path.is_fresh("default/c1", second));
     }
     path.reports
         .insert("default/c1".into(), report(Verdict::Unhealthy));
     path.reports.remove("default/c2");
-    assert_eq!(path.publish(200, Protocol::Pings), (2, 1));
+    assert_eq!(path.publish(200), (2, 1));
     let received = path.inbox.reports();
     assert_eq!(
         received.clusters["default/c1"].report,
         report(Verdict::Unhealthy)
     );
     assert_eq!(received.clusters.len(), CLUSTERS - 1);
-    assert!(
-        !path.is_fresh("default/c1", 216),
-        "the lease is not renewed"
-    );
 }
 
 #[test]
 fn a_node_without_reports_writes_nothing() {
     let idle = Published::new(Reports::default(), Duration::from_secs(100));
-    assert_eq!(
-        Outbox::default().update(idle, Protocol::Pings),
-        Writes::default()
-    );
+    assert_eq!(Outbox::default().update(idle), Writes::default());
 }
 
 #[test]
-fn reports_without_a_lease_expire_one_by_one() {
+fn lapsed_reports_without_a_lease_expire_one_by_one() {
     let mut path = Pipeline::new();
     path.state = NodeState::for_test();
+    path.state.set(LAPSED_KEY, "1");
     path.state.set("health/default/api", "1 1 15 +10.0.0.1:80");
     path.state.set("health/default/web", "1 1 15 +10.0.0.1:80");
     assert_eq!(path.read(0), 2);
@@ -111,7 +105,7 @@ fn reports_without_a_lease_expire_one_by_one() {
 #[test]
 fn a_full_resend_drops_reports_that_no_longer_exist() {
     let mut path = Pipeline::new();
-    path.publish(0, Protocol::Pings);
+    path.publish(0);
     let mut reset = NodeState::for_test();
     reset.set("health/default/c1", "1 0 60 +10.0.0.1:80");
     let mut fields = serde_json::to_value(&reset).unwrap();
@@ -124,12 +118,11 @@ fn a_full_resend_drops_reports_that_no_longer_exist() {
 }
 
 #[test]
-fn without_older_peers_nothing_is_renewed_and_reports_stay_fresh_until_they_lapse() {
+fn nothing_is_renewed_and_reports_stay_fresh_until_they_lapse() {
     let mut path = Pipeline::new();
-    path.state.set(RUN_KEY, "1");
-    path.publish(0, Protocol::Ring);
+    path.publish(0);
     let version = path.state.max_version();
-    path.publish(200, Protocol::Ring);
+    path.publish(200);
     assert_eq!(path.state.max_version(), version);
     assert!(path.is_fresh("default/c1", 200));
     for (lapsed, is_fresh) in [("1", false), ("", true)] {

@@ -10,17 +10,13 @@
 //! ```
 //!
 //! They name the incarnation that is being checked, so a successor at its address does not respond
-//! in its place. No chitchat message starts with these bytes. Version 0.2 knows only the first two.
+//! in its place. No chitchat message starts with these bytes.
 
 use std::net::{IpAddr, SocketAddr};
 
 use model::NodeId;
 
-/// An agent of version 0.2 pings only the nodes that have this gossip key.
-pub(crate) const PING_KEY: &str = "ping";
-
-/// The gossip key of a node that knows all these messages. Its value is the generation with which
-/// the process started.
+/// The gossip key whose value is the generation with which the process started.
 pub(crate) const RUN_KEY: &str = "run";
 
 /// The incarnations in one message, so that it fits a datagram.
@@ -33,15 +29,6 @@ const ID_BYTES: usize = 16;
 pub(crate) struct IncarnationId {
     pub(crate) node: NodeId,
     pub(crate) generation: u64,
-}
-
-/// The part of failure detection that a peer's version takes part in. Older versions sort first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Protocol {
-    /// An agent of version 0.2 only gossips heartbeats and responds to pings.
-    Pings,
-    /// Later versions watch their successor on the ring, report suspects and forward pings.
-    Ring,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

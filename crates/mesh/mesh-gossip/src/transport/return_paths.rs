@@ -14,7 +14,7 @@ use crate::metadata::Identity;
 use crate::peers::{Liveness, Peers};
 use crate::transport::ping::{IncarnationId, PingMessage};
 
-/// An announcement is a forwarded ping for this generation, which no node has. So 0.3 ignores it.
+/// An announcement is a forwarded ping for this generation, which no node has.
 pub(crate) const ANNOUNCEMENT: u64 = u64::MAX;
 
 /// A peer that is new or has changed gets an announcement in each of this many rounds.

@@ -103,7 +103,9 @@ pub(super) fn inherit(
     let taken = if entry.is_displaced {
         is_available(own).then(|| Arc::clone(own))?
     } else if is_healthy && entry.inherited.is_none() && !is_listed(own) {
-        let mut suitable = listed.iter().filter(|it| entry.spec.may_serve(&it.address));
+        let mut suitable = listed
+            .iter()
+            .filter(|listed| entry.spec.slot_of(&listed.address).is_some());
         Arc::clone(&suitable.find(|it| is_available(&it.id))?.id)
     } else {
         return None;

@@ -11,7 +11,7 @@ use proxy_config::compiled::{
 use proxy_server::{AddressClaim, PortOwner, SocketSource};
 use service_local::owner::of_listener;
 
-use crate::ids::{session_address, slot_address, slot_in};
+use crate::ids::{slot_address, slot_in};
 use crate::permission::LocalUser;
 
 /// The most instances on one node.
@@ -137,15 +137,6 @@ impl InstanceSpec {
         };
         let slot = slot_in(*socket.ip());
         (self.slot_address(slot) == IpAddr::V6(*socket.ip())).then_some(slot)
-    }
-
-    /// Whether the registration with `address` describes this workload.
-    pub(super) fn may_serve(&self, address: &Address) -> bool {
-        let (Some(workload), Address::Ip(socket)) = (&self.workload, address) else {
-            return false;
-        };
-        self.slot_of(address).is_some()
-            || socket.ip() == session_address(&self.service, self.user.uid, &workload.id)
     }
 
     /// The labels in its registration, which include its details.

@@ -316,7 +316,6 @@ impl Driver {
                 self.reported.send_modify(|it| it.settings = Some(state));
             }
             RunMessage::Open(_)
-            | RunMessage::OpenExtended(_)
             | RunMessage::Reclaim { .. }
             | RunMessage::Close
             | RunMessage::Unknown => {}

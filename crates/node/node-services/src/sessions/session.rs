@@ -116,7 +116,7 @@ impl Session {
             return;
         };
         match request {
-            RunMessage::Open(open) | RunMessage::OpenExtended(open) => {
+            RunMessage::Open(open) => {
                 Box::pin(self.open(channel, client, open, opening)).await;
             }
             RunMessage::Reclaim { id } => {

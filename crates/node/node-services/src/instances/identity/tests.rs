@@ -13,7 +13,6 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::watch;
 
 use super::*;
-use crate::ids::session_address;
 use crate::instances::{InstanceState, Workload};
 use crate::permission::LocalUser;
 
@@ -123,16 +122,5 @@ fn healthy_instances_serve_the_registrations_of_their_equals_and_no_others() {
             let distinct = BTreeSet::from_iter(unnamed().map(|it| &it.spec.numbered_name));
             assert_eq!(distinct.len(), unnamed().count(), "seed {seed}");
         }
-    }
-}
-
-#[test]
-fn a_registration_of_release_0_3_is_served_only_by_its_own_workload() {
-    let ip = session_address(&spec(0, "a").service, 0, "a");
-    let listed = [registration(Address::Ip((ip, 80).into()))];
-    for (variant, session, expected) in [(0, "a", true), (0, "b", false), (1, "a", false)] {
-        let mut entries = Entries::new();
-        let id = start(spec(variant, session), &mut entries, &listed);
-        assert_eq!(inherit(&id, &mut entries, &listed).is_some(), expected);
     }
 }
