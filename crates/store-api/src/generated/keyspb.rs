@@ -236,9 +236,6 @@ pub struct AnnotatedCommit {
 pub struct AnnotatedCommitResponse {
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// The message was not recorded, because the cluster version is below 0.6.
-    #[prost(bool, tag = "2")]
-    pub needs_upgrade: bool,
     /// The number of keys that did not get the message, because no KeyPolicy keeps their history.
     #[prost(uint64, tag = "3")]
     pub keys_without_history: u64,

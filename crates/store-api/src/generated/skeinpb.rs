@@ -57,6 +57,12 @@ pub struct Batch {
     /// ignore it.
     #[prost(bool, tag = "3")]
     pub checkpoint: bool,
+    /// The seconds since the leader's store started. It ages the receipts.
+    #[prost(uint64, optional, tag = "4")]
+    pub uptime: ::core::option::Option<u64>,
+    /// The leader's clock, in milliseconds since 1970, for the key history.
+    #[prost(uint64, tag = "5")]
+    pub time_ms: u64,
 }
 /// A version of the product.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -85,6 +91,14 @@ pub struct Proposal {
     /// revision.
     #[prost(uint64, optional, tag = "15")]
     pub config_guard: ::core::option::Option<u64>,
+    /// Makes the command apply at most once.
+    #[prost(message, optional, tag = "12")]
+    pub id: ::core::option::Option<ProposalId>,
+    /// The author of the change, for the key history.
+    #[prost(string, optional, tag = "16")]
+    pub author: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, optional, boxed, tag = "17")]
+    pub keys: ::core::option::Option<::prost::alloc::boxed::Box<KeysOp>>,
     #[prost(oneof = "proposal::Command", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub command: ::core::option::Option<proposal::Command>,
 }
@@ -114,9 +128,53 @@ pub mod proposal {
         Auth(super::AuthChange),
     }
 }
-/// Accompanies a config change, from cluster version 0.2 on. The proposal's command is then a
-/// transaction with the real command in `success`, and in `failure` a put of this message under the
-/// empty key.
+/// Identifies a write across its retries.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProposalId {
+    /// A log index that was applied before the first attempt.
+    #[prost(fixed64, tag = "1")]
+    pub position: u64,
+    #[prost(fixed64, tag = "2")]
+    pub nonce: u64,
+    /// The proposal only uses up the id.
+    #[prost(bool, tag = "3")]
+    pub cancels: bool,
+    /// Stored with the receipt.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub note: ::core::option::Option<::prost::bytes::Bytes>,
+}
+/// Accompanies a transaction: a condition on its keys, or a change to the key history.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeysOp {
+    #[prost(enumeration = "KeysOpKind", tag = "1")]
+    pub kind: i32,
+    /// The key or the prefix.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(int64, repeated, tag = "3")]
+    pub revisions: ::prost::alloc::vec::Vec<i64>,
+    #[prost(uint64, tag = "4")]
+    pub time_ms: u64,
+    #[prost(message, optional, tag = "5")]
+    pub unchanged: ::core::option::Option<super::keyspb::Unchanged>,
+    /// The reason for the change.
+    #[prost(string, optional, tag = "10")]
+    pub message: ::core::option::Option<::prost::alloc::string::String>,
+    /// Makes a trim an eviction.
+    #[prost(message, optional, tag = "15")]
+    pub spared: ::core::option::Option<SparedKeys>,
+}
+/// What an eviction keeps.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SparedKeys {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The versions of current values stay.
+    #[prost(bool, tag = "2")]
+    pub keeps_current: bool,
+}
+/// Accompanies a config change. The proposal's command is then a transaction with the real command
+/// in `success`, and in `failure` a put of this message under the empty key.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Attachment {
     /// When forwarded: the author and the options of the change, which only admission reads.
@@ -327,6 +385,12 @@ pub struct ImageMeta {
 /// One record of a snapshot. An unset kind comes from a newer version.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotRecord {
+    /// A part of the receipts. The record then has no kind.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub receipts: ::core::option::Option<::prost::bytes::Bytes>,
+    /// A part of the key history, likewise.
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub key_history: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(oneof = "snapshot_record::Kind", tags = "1, 2, 3, 4")]
     pub kind: ::core::option::Option<snapshot_record::Kind>,
 }
@@ -974,6 +1038,38 @@ pub mod voter_verdict {
                 "UNREACHABLE_FROM" => Some(Self::UnreachableFrom),
                 _ => None,
             }
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum KeysOpKind {
+    Expect = 0,
+    Erase = 1,
+    Trim = 2,
+    DropScope = 3,
+}
+impl KeysOpKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Expect => "EXPECT",
+            Self::Erase => "ERASE",
+            Self::Trim => "TRIM",
+            Self::DropScope => "DROP_SCOPE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "EXPECT" => Some(Self::Expect),
+            "ERASE" => Some(Self::Erase),
+            "TRIM" => Some(Self::Trim),
+            "DROP_SCOPE" => Some(Self::DropScope),
+            _ => None,
         }
     }
 }
