@@ -109,7 +109,11 @@ fn rejects_truncated_and_unknown_records() {
     let unknown_kind = [&head[..], &[2, 0x78, 1]].concat();
     let leases = |page: pb::LeasePage| {
         let kind = Some(pb::snapshot_record::Kind::Leases(page));
-        let record = pb::SnapshotRecord { kind }.encode_length_delimited_to_vec();
+        let record = pb::SnapshotRecord {
+            kind,
+            ..Default::default()
+        }
+        .encode_length_delimited_to_vec();
         [&head[..], &record].concat()
     };
     let lease = Lease {

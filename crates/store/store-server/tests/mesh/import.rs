@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use model::Version;
 use store_api::errors;
 use store_api::etcdserverpb::kv_client::KvClient;
 use store_api::etcdserverpb::lease_client::LeaseClient;
@@ -18,7 +17,7 @@ use store_server::{HistoryLimits, Limits, import_warning};
 use store_sim::until;
 use tonic::{Code, Status};
 
-use crate::harness::{Mesh, Node, NodeSettings, get, put};
+use crate::harness::{Mesh, Node, get, put};
 use crate::watching::{next, watch};
 
 const SESSION: u64 = 7;
