@@ -3,6 +3,11 @@
 //! Each server in `tests/compat` is replayed from its oldest snapshot to the end of its log. The
 //! backend is left out, because it already holds the result of most entries. A digest here changes
 //! only with the digest's `FORMAT`: any other difference means that an upgrade changes users' data.
+//!
+//! The recordings hold ordinary work. Of the rules for old logs, rely on them only for whether there
+//! are receipts, and for the key history in `format-3-history`.
+//! Imports, first passwords, the limit of a transaction's reads, the permission
+//! for policies, skips, messages and eviction have unit tests at old cluster versions instead.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -102,6 +102,7 @@ fn rejects_truncated_and_unknown_records() {
         kind: Some(pb::snapshot_record::Kind::Image(image_meta_to_pb(
             Image::default().meta(),
         ))),
+        ..Default::default()
     };
     let head = head.encode_length_delimited_to_vec();
     let row_cut_off = [&head[..], &[9, 1, 2]].concat();
