@@ -371,7 +371,7 @@ mod tests {
     fn a_panic_counts_unless_the_backend_was_rebuilt_after_it() {
         let refused =
             "thread '<unnamed>' (7) panicked at /registry/sled-0.34.7/src/segment.rs:367:13:";
-        let rebuilt = "WARN recovered from corruption on disk fault=\"the backend is corrupt (a panic: \
+        let rebuilt = "WARN recovered from corruption on disk error=\"the backend is corrupt (a panic: \
              left == right)\"";
         let granted_ids = "thread 'control' (8) panicked at crates/node/node/src/run.rs:1:1:";
         let log = |lines: &[&str]| lines.join("\n");

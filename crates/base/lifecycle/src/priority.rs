@@ -13,7 +13,7 @@ const NICENESS: i32 = 5;
 pub fn lower_thread_priority() {
     // On Linux this affects only the calling thread.
     if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
-        tracing::debug!(fault = %error, "failed to lower the priority of a background thread");
+        tracing::debug!(%error, "failed to lower the priority of a background thread");
     }
 }
 

@@ -118,7 +118,7 @@ impl Tasks {
         if !inner.stopping {
             tracing::error!(
                 task = failure.task,
-                fault = %failure.error,
+                error = %failure.error,
                 "a task exited unexpectedly"
             );
             inner.failures.send_modify(|errors| errors.push(failure));

@@ -128,7 +128,7 @@ pub async fn serve(
         match accepted {
             Ok((stream, client)) => spawn(stream, client, &mut connections),
             Err(error) => {
-                tracing::warn!(fault = %error, "failed to accept a connection");
+                tracing::warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }

@@ -5,7 +5,6 @@
 
 mod exposition;
 mod journal;
-mod log_aliases;
 mod log_fields;
 mod log_queue;
 mod logging;

@@ -9,7 +9,6 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::time::SystemTime;
 
 use crate::journal::LevelWriter;
-use crate::log_aliases::WithAliases;
 use crate::log_fields::EscapedFields;
 use crate::log_queue::LogQueue;
 
@@ -92,11 +91,7 @@ pub fn init_logging_at(level: tracing::Level, format: LogFormat) -> Result<(), L
             .with_ansi(std::io::stderr().is_terminal())
             .fmt_fields(EscapedFields)
             .try_init(),
-        LogFormat::Json => lines
-            .json()
-            .flatten_event(true)
-            .map_event_format(WithAliases)
-            .try_init(),
+        LogFormat::Json => lines.json().flatten_event(true).try_init(),
     }
     .map_err(|_| LoggingError::AlreadyInitialized)?;
     QUEUE

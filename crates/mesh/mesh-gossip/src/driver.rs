@@ -196,7 +196,7 @@ impl Driver {
     }
 
     async fn restart(&mut self, error: &str) -> Engine {
-        tracing::error!(fault = %error, "the gossip engine stopped; restarting it");
+        tracing::error!(%error, "the gossip engine stopped; restarting it");
         self.counters.restarts.inc();
         // Avoids a hot loop if the engine fails immediately.
         tokio::time::sleep(self.local.interval).await;
@@ -229,10 +229,10 @@ impl Driver {
 
     async fn start_round(&mut self, engine: &Engine, due: Instant) {
         let now = clock::now();
-        let late = now.saturating_duration_since(due);
-        if late > self.local.interval * STALL_INTERVALS {
+        let stalled_for = now.saturating_duration_since(due);
+        if stalled_for > self.local.interval * STALL_INTERVALS {
             tracing::warn!(
-                ?late,
+                ?stalled_for,
                 "this process stalled; its peers may consider it down"
             );
             self.counters.freezes.inc();

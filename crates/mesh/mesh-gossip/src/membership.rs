@@ -274,8 +274,8 @@ impl Incarnation {
             match NodeMetadata::decode(identity, state.get(STATE_KEY)) {
                 Ok(metadata) if metadata.identity.node_id == node => self.metadata = Some(metadata),
                 Ok(metadata) => {
-                    let claims = metadata.identity.node_id;
-                    tracing::warn!(%node, %claims, "a peer's metadata has another node's id");
+                    let claimed_id = metadata.identity.node_id;
+                    tracing::warn!(%node, %claimed_id, "a peer's metadata has another node's id");
                 }
                 Err(error) => tracing::warn!(%node, %error, "failed to decode a peer's metadata"),
             }

@@ -126,7 +126,7 @@ impl ServerLink {
                 tokio::select! {
                     ended = attachment => {
                         if let Err(error) = ended {
-                            tracing::debug!(%server, fault = %error, "the streams to a server ended");
+                            tracing::debug!(%server, %error, "the streams to a server ended");
                         }
                         if started.elapsed() > STABLE_AFTER {
                             retry = 0;

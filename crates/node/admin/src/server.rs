@@ -95,7 +95,7 @@ impl AdminServer {
                 }
                 Err(error) => {
                     tracing::warn!(
-                        fault = %error,
+                        %error,
                         "failed to accept a connection on the admin port"
                     );
                     tokio::time::sleep(ACCEPT_BACKOFF).await;

@@ -99,9 +99,9 @@ impl Client {
             // A removal is reported once, by the task that keeps the credentials.
             let is_removed = self.identity.is_removed();
             if self.metrics.connected.set(0) == 1 && !is_removed {
-                tracing::warn!(server = address, fault = %error, "the stream from a server ended");
+                tracing::warn!(server = address, %error, "the stream from a server ended");
             } else {
-                tracing::debug!(server = address, fault = %error, "failed to open a stream");
+                tracing::debug!(server = address, %error, "failed to open a stream");
             }
             let delay = failover.failed();
             if failover.has_exhausted() && !is_removed {
@@ -122,7 +122,7 @@ impl Client {
                 _ => format!("server {server}: {error}"),
             };
             let text = format!("this agent gets no config from any server ({cause})");
-            tracing::error!(fault = text, "the proxy keeps serving; retrying");
+            tracing::error!(error = text, "the proxy keeps serving; retrying");
             supervisor::status("no server; the proxy keeps serving");
             status.error = Some(text);
             true

@@ -111,7 +111,7 @@ impl ConfigWriter {
         // Synced last, so that it does not delay the config that matters more.
         let synced = undo_file.map(|file| file.and_then(|file| file.sync_data()));
         if let Some(Err(error)) = synced {
-            tracing::warn!(fault = %error, "failed to keep the previous config on disk");
+            tracing::warn!(%error, "failed to keep the previous config on disk");
         }
         Ok(())
     }

@@ -31,7 +31,7 @@ pub fn restore(
 ) -> ActiveConfig {
     let restrictions = supervisor.restrictions().borrow().clone();
     let saved = LastKnownGood::load(supervisor.data_dir()).unwrap_or_else(|error| {
-        tracing::error!(fault = %error, "failed to load the last-known-good config");
+        tracing::error!(%error, "failed to load the last-known-good config");
         None
     });
     let saved = saved.unwrap_or_default();
@@ -147,7 +147,7 @@ pub async fn run(
                 Ok(()) => saved = Some(newest),
                 Err(error) => {
                     tracing::error!(
-                        fault = %error,
+                        %error,
                         "failed to save the last-known-good config; a restart would serve an \
                          older one"
                     );
@@ -168,7 +168,7 @@ pub async fn run(
 pub async fn compact(writer: Arc<ConfigWriter>) {
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || writer.compact()).await {
         tracing::warn!(
-            fault = %error,
+            %error,
             "failed to compact the last-known-good config; an older version of Skein would start \
              with an older config"
         );

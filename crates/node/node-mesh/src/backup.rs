@@ -177,8 +177,8 @@ impl ScheduledSnapshots {
                 let now = i64::try_from(seconds(SystemTime::now())).unwrap_or(i64::MAX);
                 self.stats.saved_unix.store(now, Ordering::Relaxed);
                 let path = backup.path.display().to_string();
-                if let Restorable::No(why) = &backup.restorable {
-                    tracing::warn!(path, why, "the snapshot lacks data keys");
+                if let Restorable::No(reason) = &backup.restorable {
+                    tracing::warn!(path, reason, "the snapshot lacks data keys");
                 }
                 self.info
                     .audit
@@ -187,7 +187,7 @@ impl ScheduledSnapshots {
             Err(error) => {
                 self.stats.failures.fetch_add(1, Ordering::Relaxed);
                 tracing::error!(
-                    fault = %error,
+                    %error,
                     dir = %self.schedule.dir.display(),
                     "failed to save a scheduled snapshot; check free space and permissions"
                 );

@@ -25,7 +25,7 @@ pub async fn track(info: Arc<NodeInfo>, store: StoreHandle, marked: watch::Sende
         if voters != previous || voters == 2 {
             match info.with_data_dir(move |dir| update(dir, voters)).await {
                 Ok(is_marked) => _ = marked.send_replace(is_marked),
-                Err(error) => tracing::warn!(fault = %error, "failed to update the file {FILE}"),
+                Err(error) => tracing::warn!(%error, "failed to update the file {FILE}"),
             }
         }
         previous = voters;

@@ -306,7 +306,7 @@ impl Reconciler {
         let previous = self.active.borrow().clone();
         let revision = compiled.config.config_revision;
         for error in &compiled.rejected {
-            tracing::error!(%revision, fault = %error, "a resource keeps its previous version");
+            tracing::error!(%revision, %error, "a resource keeps its previous version");
         }
 
         let (old, new) = (&previous.compiled.config, &compiled.config);
@@ -340,7 +340,7 @@ impl Reconciler {
             remedy: "report the panic in the log; this node keeps its previous config".to_owned(),
             location: None,
         };
-        tracing::error!(%revision, fault = %error, "the config keeps its previous version");
+        tracing::error!(%revision, %error, "the config keeps its previous version");
         let mut active = previous.clone();
         let rejected = &mut active.compiled.rejected;
         rejected.retain(|diagnostic| diagnostic.resource != RESOURCE);

@@ -62,7 +62,7 @@ fn watch(supervisor: &Weak<ConfigSupervisor>, workers: &WorkerLiveness) {
                 restart(failure);
             }
             Finding::WorkerLost(failure) => {
-                tracing::error!(fault = %failure, "a worker is not serving");
+                tracing::error!(error = %failure, "a worker is not serving");
                 planned_restart =
                     Some((failure, supervisor.plan_restart(failure, started.elapsed())));
             }
@@ -119,7 +119,7 @@ impl Detector {
 /// Under systemd the process exits, so that the next one inherits the stored sockets. Otherwise it
 /// replaces itself: there may be nothing to restart it, and a rollback needs the store's quorum.
 fn restart(failure: Failure) -> ! {
-    tracing::error!(fault = %failure, "restarting the node");
+    tracing::error!(error = %failure, "restarting the node");
     telemetry::flush_log();
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         let arguments = std::env::args_os().skip(1);
@@ -127,7 +127,7 @@ fn restart(failure: Failure) -> ! {
             Ok(program) => Command::new(program).args(arguments).exec(),
             Err(error) => error,
         };
-        tracing::error!(fault = %error, "failed to restart the node; exiting");
+        tracing::error!(%error, "failed to restart the node; exiting");
         telemetry::flush_log();
     }
     std::process::exit(1)

@@ -60,8 +60,8 @@ impl CutOffAgents {
     async fn lead(&self, term: Term) {
         while term.sleep(INTERVAL).await {
             if let Err(status) = self.renew().await {
-                let fault = status.message();
-                tracing::debug!(fault, "failed to renew the instances of agents");
+                let error = status.message();
+                tracing::debug!(error, "failed to renew the instances of agents");
             }
         }
     }

@@ -103,7 +103,7 @@ impl DnsTask {
             self.address
         );
         if self.error.send_replace(Some(message.clone())).as_ref() != Some(&message) {
-            tracing::warn!(fault = %message, "the names of services do not resolve on this node");
+            tracing::warn!(error = %message, "the names of services do not resolve on this node");
         }
     }
 }

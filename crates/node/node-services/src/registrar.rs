@@ -86,7 +86,7 @@ impl Registrar {
                 }
                 Err(error) => {
                     if backoff.failures() == 0 {
-                        tracing::warn!(fault = %error, "failed to register service instances");
+                        tracing::warn!(%error, "failed to register service instances");
                     }
                     desired.report_failure(&error);
                     due = Instant::now() + backoff.next_delay();

@@ -126,7 +126,7 @@ impl StaticInstances {
                 Ok(instance) => return instance,
                 Err(error) if logged.as_ref() == Some(&error) => {}
                 Err(error) => {
-                    tracing::warn!(%service, fault = %error, "failed to add a static instance");
+                    tracing::warn!(%service, %error, "failed to add a static instance");
                     logged = Some(error);
                 }
             }
@@ -152,7 +152,7 @@ async fn follow(
             && is_redefined
         {
             let service = &owner.service;
-            tracing::error!(%service, fault = %error, "failed to update a static instance");
+            tracing::error!(%service, %error, "failed to update a static instance");
         }
     }
     drop(timeout(DRAIN_TIMEOUT, instance.drain()).await);

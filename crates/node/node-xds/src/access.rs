@@ -124,7 +124,7 @@ pub fn mesh_acceptor(
             if let Err(error) = with_all_roots(&credentials, |material, anchor| {
                 tls.replace_with_anchor(material, anchor)
             }) {
-                tracing::error!(fault = %error, "failed to load the xDS port's new credentials");
+                tracing::error!(%error, "failed to load the xDS port's new credentials");
             }
         }
         std::future::pending().await

@@ -312,7 +312,7 @@ impl Publisher {
             unsupported: unsupported.clone(),
         });
         for new in (unsupported.iter()).filter(|it| !before.unsupported.contains(it)) {
-            tracing::warn!(%revision, fault = new.problem(), "xDS clients do not get a setting");
+            tracing::warn!(%revision, error = new.problem(), "xDS clients do not get a setting");
         }
     }
 }

@@ -99,6 +99,6 @@ async fn wrong_gossip_key(node: &Node) -> WrongKeyError {
     if node.info.mesh_id().is_none() {
         return error;
     }
-    tracing::error!(fault = %error, "gossip cannot reach the other nodes");
+    tracing::error!(%error, "gossip cannot reach the other nodes");
     std::future::pending().await
 }

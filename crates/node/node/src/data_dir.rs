@@ -55,7 +55,7 @@ pub(crate) async fn replace(path: &Path, cause: RejoinCause) -> Result<(), RunEr
     let replaced = tokio::task::spawn_blocking(move || data_dir.replace(&name)).await;
     replaced.map_err(std::io::Error::other)??;
     tracing::warn!(
-        kept = %moved_to.display(),
+        moved_to = %moved_to.display(),
         "moved {contents} aside and rejoining the mesh as a new member; delete that directory \
          once {keep_until}"
     );

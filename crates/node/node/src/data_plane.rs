@@ -185,7 +185,7 @@ fn restore_failures(options: &NodeOptions, proxy: &ProxyServer) -> SavedFailures
 
 fn restore_registrations(options: &NodeOptions) -> Registrations {
     Registrations::from_disk(&options.data_dir).unwrap_or_else(|error| {
-        tracing::error!(fault = %error, "failed to load the cached registered endpoints");
+        tracing::error!(%error, "failed to load the cached registered endpoints");
         Registrations::empty()
     })
 }

@@ -73,7 +73,7 @@ pub(crate) async fn run(
         let text = error.to_string();
         if text != logged {
             tracing::error!(
-                fault = text,
+                error = text,
                 "the control plane failed to start; the proxy keeps serving; retrying every 5 s"
             );
             supervisor::ready();

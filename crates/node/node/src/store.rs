@@ -52,7 +52,7 @@ pub(crate) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Resu
                 () = must_rejoin(&store) => true,
             };
             if has_diverged {
-                tracing::error!(fault = DIVERGED, "the mesh has lost committed writes");
+                tracing::error!(error = DIVERGED, "the mesh has lost committed writes");
                 store.shutdown().await;
                 if let Err(error) = save_lost_writes(node, &store).await {
                     tracing::error!(%error, "failed to save a snapshot; the writes stay in the log");
@@ -75,7 +75,7 @@ pub(crate) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Resu
             if !can_rejoin && !node.data_plane.has_config() {
                 return Err(error.into());
             }
-            tracing::error!(fault = %error, "failed to open the store; the proxy keeps serving");
+            tracing::error!(%error, "failed to open the store; the proxy keeps serving");
             let text = error.to_string();
             node.store
                 .send_replace(StoreState::Failed(text.as_str().into()));

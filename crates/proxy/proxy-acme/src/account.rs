@@ -163,7 +163,7 @@ impl Account {
                 Err(error) if error.limit_scope(host).is_some() => return Err(error),
                 // The CA lacks RFC 9773, the account is new, or a lost order has claimed the
                 // certificate. CAs report these differently, and none may prevent the renewal.
-                Err(fault) => tracing::debug!(host, %fault, "ordering without `replaces`"),
+                Err(error) => tracing::debug!(host, %error, "ordering without `replaces`"),
             }
         }
         let order = self.inner.new_order(&request()).await;

@@ -210,8 +210,8 @@ impl Order {
             && authorization.status == AuthorizationStatus::Pending
             && let Err(error) = authorization.deactivate().await
         {
-            let fault = Error::from_library(error);
-            tracing::debug!(%fault, "failed to deactivate an ACME authorization");
+            let error = Error::from_library(error);
+            tracing::debug!(%error, "failed to deactivate an ACME authorization");
         }
     }
 

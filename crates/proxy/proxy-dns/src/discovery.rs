@@ -318,9 +318,9 @@ impl DnsDiscovery {
 /// Logs a failure, saying whether the name still has endpoints to serve traffic.
 fn log_failure(name: &DnsName, error: &str, endpoints: usize) {
     if endpoints == 0 {
-        tracing::warn!(%name, fault = %error, "failed to resolve a DNS name; it has no endpoints");
+        tracing::warn!(%name, %error, "failed to resolve a DNS name; it has no endpoints");
     } else {
-        tracing::warn!(%name, fault = %error, endpoints, "failed to resolve a DNS name; keeping its previous endpoints");
+        tracing::warn!(%name, %error, endpoints, "failed to resolve a DNS name; keeping its previous endpoints");
     }
 }
 

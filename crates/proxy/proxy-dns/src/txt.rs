@@ -106,7 +106,7 @@ impl Zones {
                 if results.contains(&Some(false)) || !results.contains(&Some(true)) {
                     return Err(pending);
                 }
-                tracing::warn!(%name, fault = pending, "ignoring unreachable name servers");
+                tracing::warn!(%name, error = pending, "ignoring unreachable name servers");
                 return Ok(());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -158,8 +158,8 @@ impl Zones {
         };
         match Box::pin(direct).await {
             Ok(records) => Ok(records),
-            Err(fault) => {
-                tracing::info!(%name, fault, "no authoritative response; querying the resolvers");
+            Err(error) => {
+                tracing::info!(%name, error, "no authoritative response; querying the resolvers");
                 query(&self.0, name, of).await
             }
         }

@@ -270,7 +270,7 @@ impl ClusterEntry {
             Some(error) => {
                 tracing::error!(
                     cluster = %self.name,
-                    fault = %error,
+                    %error,
                     "failed to load the cluster's TLS settings"
                 )
             }

@@ -432,7 +432,7 @@ impl CheckTask {
                         %address,
                         ?verdict,
                         probe_port = self.probe.port,
-                        fault = %error,
+                        %error,
                         "health check failed"
                     )
                 }

@@ -119,7 +119,7 @@ impl SnapshotStore {
                 Err(error) if is_transient(&error) => return Err(error),
                 Err(error) => {
                     let reason = error.to_string();
-                    tracing::error!(path = %path.display(), fault = reason, "skipped a corrupt snapshot");
+                    tracing::error!(path = %path.display(), error = reason, "skipped a corrupt snapshot");
                     catalog.corrupt.push(CorruptSnapshot { path, reason });
                 }
             }

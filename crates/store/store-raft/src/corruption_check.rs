@@ -85,7 +85,7 @@ impl IntegrityMonitor {
 
     /// Handles the result that the members differ and there is no majority.
     pub(crate) fn on_no_majority(&self, text: String) {
-        tracing::error!(fault = text, "the members' states differ");
+        tracing::error!(error = text, "the members' states differ");
         self.integrity
             .send_modify(|integrity| integrity.no_majority = Some(text));
     }
@@ -106,7 +106,7 @@ impl IntegrityMonitor {
             return;
         }
         tracing::error!(
-            fault = text,
+            error = text,
             "this member's state is corrupt; it stops serving requests until it is repaired"
         );
         if let Err(error) = self.save_marker(CorruptionMarker::State).await {

@@ -315,7 +315,7 @@ impl ProposerTask {
                 Ok(()) => {}
                 Err(Fatal::Stopped) => return,
                 Err(error) => {
-                    tracing::error!(fault = %error, "raft has stopped; this node accepts no more proposals");
+                    tracing::error!(%error, "raft has stopped; this node accepts no more proposals");
                     return;
                 }
             }

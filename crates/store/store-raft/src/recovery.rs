@@ -157,7 +157,7 @@ pub(crate) fn recover(
     // This is normal after a crash, because the backend is written after the log.
     if backend_state.is_some() && backend_index < log_index {
         tracing::info!(
-            rows = backend_index,
+            backend_index,
             log = log_index,
             "the backend is behind the log; catching up from the snapshot and the log"
         );
@@ -173,7 +173,7 @@ pub(crate) fn recover(
     };
     let index = state.applied_index();
     for reason in &corruption {
-        tracing::warn!(fault = reason, "recovered from corruption on disk");
+        tracing::warn!(error = reason, "recovered from corruption on disk");
     }
     let recovery = Recovery {
         source,

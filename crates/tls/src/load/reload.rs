@@ -117,7 +117,7 @@ impl<S: Source> Reloadable<S> {
             Err(error) => {
                 let again = state.last_error.as_ref() == Some(&error);
                 if again && state.reported_error.as_ref() != Some(&error) {
-                    tracing::error!(fault = %error, "failed to reload TLS certificates; the previous ones stay active");
+                    tracing::error!(%error, "failed to reload TLS certificates; the previous ones stay active");
                     state.reported_error = Some(error.clone());
                 }
                 state.last_error = Some(error);

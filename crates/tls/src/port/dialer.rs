@@ -314,7 +314,7 @@ impl Dialer {
         if known.is_some_and(|at| logged[at].1 == text) {
             return;
         }
-        tracing::warn!(peer = authority, fault = %text, "the TLS connection to a peer failed");
+        tracing::warn!(peer = authority, error = %text, "the TLS connection to a peer failed");
         if let Some(at) = known {
             logged.swap_remove(at);
         }

@@ -307,9 +307,9 @@ fn log_failure(error: &io::Error, stream: &TcpStream) {
     let known = error.get_ref().and_then(|inner| inner.downcast_ref());
     match known.map(TlsError::from_rustls) {
         Some(error) if error.has_advice() && WARNINGS.allows(error.kind()) => {
-            tracing::warn!(fault = %error, ?from, "a TLS handshake failed");
+            tracing::warn!(%error, ?from, "a TLS handshake failed");
         }
-        _ => tracing::debug!(fault = %error, ?from, "a TLS handshake failed"),
+        _ => tracing::debug!(%error, ?from, "a TLS handshake failed"),
     }
 }
 

@@ -78,7 +78,7 @@ impl FailureLog {
 
     fn record(&self, address: IpAddr, error: &TlsError) {
         if self.limit.allows(error.kind()) {
-            tracing::warn!(cluster = %self.cluster, %address, fault = %error, "a TLS handshake with an upstream failed");
+            tracing::warn!(cluster = %self.cluster, %address, %error, "a TLS handshake with an upstream failed");
         }
     }
 }

@@ -465,9 +465,9 @@ impl SealedSocket {
         self.link.counters.count_dropped(reason, 1);
         // It is normal for a node to be in its own seed list, and for former peers to call.
         if !matches!(reason, DropReason::Own | DropReason::OtherCell)
-            && let Some(unlogged) = self.log_limit.try_take(clock::now())
+            && let Some(suppressed) = self.log_limit.try_take(clock::now())
         {
-            tracing::warn!(?reason, %peer, unlogged, "gossip datagram dropped");
+            tracing::warn!(?reason, %peer, suppressed, "gossip datagram dropped");
         }
     }
 }

@@ -53,7 +53,10 @@ async fn assign(term: Term, authority: &Authority, cell_size: usize) {
         }
         settled = None;
         if let Err(status) = records.commit(change).await {
-            tracing::debug!(why = status.message(), "failed to store the gossip cells");
+            tracing::debug!(
+                reason = status.message(),
+                "failed to store the gossip cells"
+            );
         }
         sleep(BATCH_DELAY).await;
     }

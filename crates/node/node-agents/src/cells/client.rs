@@ -172,7 +172,7 @@ impl Client {
                         self.set_servers(BTreeMap::new());
                     }
                     if let Err(error) = info.with_data_dir(move |dir| saved::save(dir, id)).await {
-                        tracing::warn!(fault = %error, "failed to save the gossip cell");
+                        tracing::warn!(%error, "failed to save the gossip cell");
                     }
                 }
             }

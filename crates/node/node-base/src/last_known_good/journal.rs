@@ -85,7 +85,7 @@ pub(super) fn replay(data_dir: &Path, base_checksum: u32, base: LastKnownGood) -
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(
                     path = %path.display(),
-                    fault = %error,
+                    %error,
                     "failed to read the last-known-good journal; serving an older config until \
                      the store is available"
                 );

@@ -86,7 +86,7 @@ impl Sockets {
             tracing::warn!(
                 name = %gossip.advertise,
                 %resolved,
-                instead = %gossip_advertise,
+                advertised = %gossip_advertise,
                 "the advertised name resolves to loopback here; fix /etc/hosts or set \
                  --advertise-gossip-addr"
             );

@@ -101,7 +101,7 @@ impl ActiveConfig {
     pub fn log_failed_listeners(&self) {
         for outcome in &self.listeners {
             if let Err(error) = &outcome.result {
-                tracing::error!(listener = %outcome.name, fault = %error, "a listener is not open");
+                tracing::error!(listener = %outcome.name, %error, "a listener is not open");
             }
         }
     }

@@ -60,7 +60,7 @@ impl ModuleCache {
             if let Err(error) = saved {
                 tracing::warn!(
                     %digest,
-                    fault = %error,
+                    %error,
                     "failed to save a plugin's module; after a restart, the plugin needs the store"
                 );
             }
@@ -77,7 +77,7 @@ impl ModuleCache {
                 && let Err(error) = fs::remove_file(&path)
             {
                 let path = path.display();
-                tracing::warn!(%path, fault = %error, "failed to delete an unused module");
+                tracing::warn!(%path, %error, "failed to delete an unused module");
             }
         }
     }

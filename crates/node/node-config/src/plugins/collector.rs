@@ -64,8 +64,8 @@ impl<F: Fn(&Image) -> ConfigSet + Clone + Send + Sync + 'static> Collector<F> {
         let deadline = LeaderDeadline::internal(&self.limits);
         let result = self.writer.submit(&Caller::Internal, command, deadline);
         if let Err(status) = result.await {
-            let (digest, fault) = (&module.digest, status.message());
-            tracing::warn!(%digest, fault, "failed to delete an unused module; retrying");
+            let (digest, error) = (&module.digest, status.message());
+            tracing::warn!(%digest, error, "failed to delete an unused module; retrying");
         }
     }
 }

@@ -50,7 +50,7 @@ impl ConfigSupervisor {
     /// Loads the pin and the quarantines, and counts the crash of the previous process, if any.
     pub fn open(data_dir: &Path, name: NodeName, events: EventLog) -> Self {
         let mut ledger = Ledger::load(data_dir).unwrap_or_else(|error| {
-            tracing::warn!(fault = %error, "failed to load the quarantined config versions");
+            tracing::warn!(%error, "failed to load the quarantined config versions");
             Ledger::default()
         });
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
@@ -225,7 +225,7 @@ impl ConfigSupervisor {
         match pin {
             Ok(pin) => self.set_pin(pin),
             Err(error) if !was_unreadable => tracing::error!(
-                fault = %error,
+                %error,
                 "failed to read the config pin; run `skein config pin` or `unpin` again"
             ),
             Err(_) => {}
@@ -265,12 +265,12 @@ impl ConfigSupervisor {
         let message = if self.update(&mut state, |ledger| ledger.fail(failure, failures_max)) {
             tracing::error!(
                 %revision,
-                fault = %failure,
+                error = %failure,
                 "quarantined a config version after repeated failures; using the one before"
             );
             format!("quarantined version {revision}: {failure}")
         } else {
-            tracing::warn!(%revision, fault = %failure, "a failure followed a new config version");
+            tracing::warn!(%revision, error = %failure, "a failure followed a new config version");
             format!("failed right after version {revision}: {failure}")
         };
         let event = Event::new(EventKind::Config, &self.name, message).with_version(revision.0);
@@ -292,7 +292,7 @@ impl ConfigSupervisor {
         let is_news = !state.is_unsaved && state.ledger.on_probation.is_some();
         if let (Err(error), true) = (&saved, is_news) {
             tracing::warn!(
-                fault = %error,
+                %error,
                 "failed to save the config probation; a crash would not lead to a fallback"
             );
         }

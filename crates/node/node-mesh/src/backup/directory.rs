@@ -91,7 +91,7 @@ impl BackupDir {
     pub(super) fn newest(&self) -> Option<VerifiedFile> {
         let path = self.files().ok()?.pop()?;
         let info = verify(&path).inspect_err(|error| {
-            tracing::warn!(fault = %error, path = %path.display(), "the last snapshot is unusable");
+            tracing::warn!(%error, path = %path.display(), "the last snapshot is unusable");
         });
         Some(VerifiedFile {
             info: info.ok()?,

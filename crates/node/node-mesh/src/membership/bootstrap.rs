@@ -72,7 +72,7 @@ impl Membership {
                 Err(pending) => {
                     // Log each reason once, not on every attempt.
                     if logged != pending.reason {
-                        tracing::info!(why = %pending.reason, "not a member of a mesh yet");
+                        tracing::info!(reason = %pending.reason, "not a member of a mesh yet");
                         logged = pending.reason;
                     }
                     tokio::time::sleep(pending.delay).await;

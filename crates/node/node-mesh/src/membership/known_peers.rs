@@ -45,7 +45,7 @@ pub async fn persist(mut peers: watch::Receiver<Arc<Peers>>, info: Arc<NodeInfo>
             let save = move |dir: &Path| atomic_file::replace(&dir.join(FILE), text.as_bytes());
             match info.with_data_dir(save).await {
                 Ok(()) => saved = alive,
-                Err(error) => tracing::warn!(fault = %error, "failed to save the known peers"),
+                Err(error) => tracing::warn!(%error, "failed to save the known peers"),
             }
         }
         if peers.changed().await.is_err() {

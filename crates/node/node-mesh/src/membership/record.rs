@@ -65,7 +65,7 @@ impl Membership {
                 // The keeper of the credentials reports this.
                 Err(JoinError::Revoked(_)) => return self.store.retire(),
                 Err(JoinError::Removed(reason)) => {
-                    tracing::error!(fault = %reason, "removed from the mesh");
+                    tracing::error!(error = %reason, "removed from the mesh");
                     self.set_error(Some(reason));
                     self.store.retire();
                     return;
@@ -73,14 +73,14 @@ impl Membership {
                 Err(JoinError::Refused(reason)) => {
                     if self.set_error(Some(reason.clone())) {
                         tracing::warn!(
-                            fault = %reason,
+                            error = %reason,
                             "the mesh rejected this node's new addresses"
                         );
                     }
                     tokio::time::sleep(REFUSED_RETRY_DELAY).await;
                 }
                 Err(JoinError::Unavailable(reason)) => {
-                    tracing::debug!(why = reason, "no node has confirmed this node's membership");
+                    tracing::debug!(reason, "no node has confirmed this node's membership");
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }

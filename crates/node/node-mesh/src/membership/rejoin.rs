@@ -78,7 +78,7 @@ pub async fn prepare(
                 );
             }
             Err(JoinError::Removed(reason) | JoinError::Revoked(reason)) => {
-                tracing::error!(fault = %reason, "removed from the mesh");
+                tracing::error!(error = %reason, "removed from the mesh");
                 report(state, reason);
                 return std::future::pending().await;
             }
@@ -89,7 +89,7 @@ pub async fn prepare(
                 );
             }
             Err(reason @ JoinError::Unavailable(_)) => {
-                tracing::debug!(why = %reason, "no quorum is reachable yet");
+                tracing::debug!(%reason, "no quorum is reachable yet");
             }
         }
         tokio::time::sleep(RETRY_DELAY).await;
@@ -103,7 +103,7 @@ pub async fn prepare_return(info: &NodeInfo, mut status: watch::Receiver<Members
         return std::future::pending().await;
     }
     while let Err(error) = stage_new_id(info).await {
-        tracing::error!(fault = %error, "failed to prepare the return as a new member; retrying");
+        tracing::error!(%error, "failed to prepare the return as a new member; retrying");
         tokio::time::sleep(STAGING_RETRY_DELAY).await;
     }
 }

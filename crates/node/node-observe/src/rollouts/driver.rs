@@ -106,11 +106,7 @@ impl Driver {
             };
             let error = result.as_ref().err().map(|it| it.message().to_owned());
             if let Some(error) = error.as_ref().filter(|_| error != logged_error) {
-                tracing::warn!(
-                    version,
-                    fault = error,
-                    "failed to advance the roll-out; retrying"
-                );
+                tracing::warn!(version, error, "failed to advance the roll-out; retrying");
             }
             logged_error = error;
             if !matches!(result, Ok(true)) {

@@ -47,7 +47,7 @@ async fn publish(status: &StatusHandle) {
         let store = &status.sources.store;
         let is_starting = store.state().startup().is_some();
         if let Err(error) = status.sources.gossip.publish(|| status.metadata()) {
-            tracing::warn!(fault = %error, "failed to gossip this node's state");
+            tracing::warn!(%error, "failed to gossip this node's state");
         }
         log_foreign_nodes(&batched.peers.borrow_and_update(), &mut foreign_nodes);
         tokio::select! {

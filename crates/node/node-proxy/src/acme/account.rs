@@ -60,7 +60,7 @@ impl<'a> StoredAccount<'a> {
             // Orders do not depend on the address. After an error or a conflict, the next attempt
             // repeats the update.
             if let Err(error) = account.set_email(state.email.as_deref()).await {
-                tracing::warn!(fault = %error, "failed to update the ACME contact address");
+                tracing::warn!(%error, "failed to update the ACME contact address");
                 return Ok(account);
             }
             let change = Change::new().expect(&self.name, stored.revision);

@@ -237,7 +237,7 @@ impl Attempt {
         let retry_seconds = retry_delay(error, failures, rand::random()).as_secs();
         let (host, issuer) = (&self.id.host, &self.id.issuer);
         tracing::warn!(
-            %host, %issuer, fault = %error, failures, retry_seconds,
+            %host, %issuer, %error, failures, retry_seconds,
             "failed to obtain a certificate"
         );
         self.commit(|mut state, mut sealed_key| {

@@ -107,9 +107,9 @@ impl DnsSolver {
         dns: &AcmeDns,
         record: &TxtRecord,
     ) -> Result<(), Error> {
-        if let Err(fault) = self.update(dns, Operation::Remove, record).await {
+        if let Err(error) = self.update(dns, Operation::Remove, record).await {
             let TxtRecord { name, value, .. } = record;
-            tracing::warn!(%name, %value, fault, "failed to remove the TXT record of a challenge");
+            tracing::warn!(%name, %value, error, "failed to remove the TXT record of a challenge");
             return Ok(());
         }
         attempt.save_txt_record(None).await

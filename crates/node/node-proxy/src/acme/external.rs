@@ -171,7 +171,7 @@ impl Acme {
                 Err(error) if attempt.state.failures == 0 => return Err(error),
                 // One stuck node, which the CA may never connect to, must not let certificates
                 // expire.
-                Err(error) => tracing::warn!(fault = %error, "asking the CA to validate anyway"),
+                Err(error) => tracing::warn!(%error, "asking the CA to validate anyway"),
                 Ok(()) => {}
             }
         }

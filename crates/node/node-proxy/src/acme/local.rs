@@ -51,7 +51,7 @@ impl LocalCertificates {
     /// Loads the saved certificates into the proxy. Call it before the listeners open.
     pub fn restore(data_dir: &Path, proxy: &ProxyServer, keys: DataKeys) -> Self {
         let saved = saved_certificates::load(data_dir).unwrap_or_else(|error| {
-            tracing::error!(fault = %error, "failed to load the saved managed certificates");
+            tracing::error!(%error, "failed to load the saved managed certificates");
             RecordSet::new()
         });
         let inner = Inner {
@@ -153,10 +153,10 @@ impl Inner {
             if state.loaded.get(&id) != Some(&record) {
                 match self.insert(&id, &record) {
                     Ok(()) => drop(state.loaded.insert(id.clone(), record.clone())),
-                    Err(fault) => {
+                    Err(error) => {
                         unusable += 1;
                         let host = &id.host;
-                        tracing::warn!(%host, fault, "failed to load a managed certificate");
+                        tracing::warn!(%host, error, "failed to load a managed certificate");
                     }
                 }
             }
@@ -172,7 +172,7 @@ impl Inner {
         });
         if state.saved != issued {
             if let Err(error) = saved_certificates::save(&self.data_dir, &issued) {
-                tracing::error!(fault = %error, "failed to save the managed certificates");
+                tracing::error!(%error, "failed to save the managed certificates");
                 return false;
             }
             state.saved = issued;

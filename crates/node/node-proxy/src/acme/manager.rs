@@ -126,7 +126,7 @@ impl Manager {
                     .start_due(&mut attempts, &mut polls, has_data_keys)
                     .await;
                 next_plan = result.unwrap_or_else(|status| {
-                    tracing::debug!(fault = status.message(), "failed to check the certificates");
+                    tracing::debug!(error = status.message(), "failed to check the certificates");
                     now() + 1
                 });
             }
@@ -218,7 +218,7 @@ impl Manager {
     async fn attempt(self, image: Image, due: Due) -> CertificateId {
         if let Err(error) = self.obtain(image, &due).await {
             let host = &due.id.host;
-            tracing::warn!(%host, fault = %error, "failed to store a certificate order");
+            tracing::warn!(%host, %error, "failed to store a certificate order");
             sleep(STORE_BACK_OFF).await;
         }
         due.id

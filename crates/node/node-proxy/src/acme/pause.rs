@@ -76,7 +76,7 @@ impl Pauses {
             .saturating_add((is_new && is_other_host).into());
         let seconds = pause_length(error, scope, pause.refusals).as_secs();
         if is_new && seconds > 0 {
-            tracing::warn!(%issuer, seconds, fault = %error, "pausing all certificate orders");
+            tracing::warn!(%issuer, seconds, %error, "pausing all certificate orders");
         }
         // The current second has begun already.
         pause.until = pause.until.max(now + seconds + u64::from(seconds > 0));
@@ -89,7 +89,7 @@ impl Pauses {
     async fn commit(&self, change: Change) {
         if let Err(status) = self.records.commit(change).await {
             tracing::warn!(
-                fault = status.message(),
+                error = status.message(),
                 "failed to store a CA's rate limit"
             );
         }

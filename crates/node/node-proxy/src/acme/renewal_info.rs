@@ -115,8 +115,8 @@ async fn poll_all(
             Instant::now() + interval.clamp(INTERVAL_MIN, INTERVAL_MAX),
         );
     }
-    if let Some(fault) = last_error {
-        tracing::warn!(directory = %issuer.directory, %fault, "failed to get renewal information");
+    if let Some(error) = last_error {
+        tracing::warn!(directory = %issuer.directory, %error, "failed to get renewal information");
     }
     next
 }

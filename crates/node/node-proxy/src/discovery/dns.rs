@@ -48,7 +48,7 @@ pub fn start(
 /// The results cached by the previous run.
 pub fn from_disk(options: &NodeOptions) -> Vec<SavedName> {
     load(&options.data_dir).unwrap_or_else(|error| {
-        tracing::error!(fault = %error, "failed to load the cached DNS results");
+        tracing::error!(%error, "failed to load the cached DNS results");
         Vec::new()
     })
 }
@@ -94,7 +94,7 @@ pub async fn persist(discovery: Arc<DnsDiscovery>, info: Arc<NodeInfo>) {
         let save = move |dir: &Path| file::save(&dir.join(FILE), HEADER, &discovery.saved());
         if let Err(error) = info.with_data_dir(save).await {
             tracing::error!(
-                fault = %error,
+                %error,
                 "failed to save the DNS results; a restart would use older endpoints"
             );
             changes.mark_changed();

@@ -341,7 +341,7 @@ impl State {
             mod_revision,
         });
         if let Some(error) = self.registry.error(key) {
-            tracing::warn!(fault = %error, "ignoring an invalid endpoint registration");
+            tracing::warn!(%error, "ignoring an invalid endpoint registration");
         }
         touched
     }
@@ -410,7 +410,7 @@ pub async fn persist(registrations: Arc<Registrations>, used: UsedServices, info
             move |dir: &Path| file::save(&dir.join(FILE), HEADER, &registrations.saved(&used));
         if let Err(error) = info.with_data_dir(save).await {
             tracing::error!(
-                fault = %error,
+                %error,
                 "failed to save the registered endpoints; a restart would use older ones"
             );
             changes.mark_changed();

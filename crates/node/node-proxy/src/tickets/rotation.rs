@@ -49,8 +49,8 @@ impl TicketRotation {
             };
             failures = failures.saturating_add(1);
             if failures == FAILURES_BEFORE_WARNING {
-                let fault = status.message();
-                tracing::warn!(fault, "failed to rotate the TLS ticket keys; retrying");
+                let error = status.message();
+                tracing::warn!(error, "failed to rotate the TLS ticket keys; retrying");
             }
         }
     }

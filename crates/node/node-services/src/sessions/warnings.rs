@@ -93,7 +93,7 @@ impl Warnings {
     }
 
     fn announce(&self, text: &str) {
-        tracing::warn!(fault = text, "a service needs attention");
+        tracing::warn!(error = text, "a service needs attention");
         let event = Event::new(EventKind::Endpoint, "services", text);
         self.events.record(event.with_severity(Severity::Warning));
     }

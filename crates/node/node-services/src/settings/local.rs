@@ -239,8 +239,8 @@ impl LocalSettings {
             if !self.0.saved.lock().is_current(&records) {
                 let shared = Arc::clone(&self.0);
                 let result = blocking::run(move || shared.saved.lock().save(records)).await;
-                if let (Err(fault), false) = (&result, is_failing) {
-                    tracing::error!(%fault, "failed to save the settings that have worked");
+                if let (Err(error), false) = (&result, is_failing) {
+                    tracing::error!(%error, "failed to save the settings that have worked");
                 }
                 is_failing = result.is_err();
             }
@@ -277,11 +277,11 @@ impl LocalSettings {
             // A late exit stops a version that may have no restart left.
             let is_behind = |it: &Member| it.phase() != Phase::Current && !it.has_exited_late();
             if group.response.is_stopped && !was_stopped && group.members.values().any(is_behind) {
-                let fault = &response.waiting;
-                tracing::warn!(%service, %version, %fault, "restarts for new settings have stopped");
+                let error = &response.waiting;
+                tracing::warn!(%service, %version, %error, "restarts for new settings have stopped");
                 self.record(
                     service,
-                    format!("restarts for {} have stopped: {fault}", title(version)),
+                    format!("restarts for {} have stopped: {error}", title(version)),
                 );
             }
         }
@@ -315,16 +315,16 @@ impl LocalSettings {
         let version = source.map_or("", |it| &*it.version);
         if group.version != version || !matches!(group.latest, Some(Ok(_))) {
             let latest = source.map(|it| open(it, &self.0.keys)).transpose();
-            if let Some(fault) = latest
+            if let Some(error) = latest
                 .as_ref()
                 .err()
                 .filter(|it| group.error() != Some(*it))
             {
-                tracing::error!(%service, %version, %fault, "failed to open the Secrets of settings");
+                tracing::error!(%service, %version, %error, "failed to open the Secrets of settings");
                 self.record(
                     service,
                     format!(
-                        "{} cannot open {}: {fault}",
+                        "{} cannot open {}: {error}",
                         self.0.node.name,
                         title(version)
                     ),

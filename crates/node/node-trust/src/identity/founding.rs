@@ -234,7 +234,7 @@ impl Founding {
             attempts += 1;
             if attempts == QUIET_ATTEMPTS {
                 tracing::error!(
-                    fault = status.message(),
+                    error = status.message(),
                     "failed to found the mesh; retrying"
                 );
             }

@@ -114,7 +114,7 @@ async fn save(identity: &LocalIdentity) {
         let problem = format!("{error}; this node's new credentials are only in memory");
         let previous = identity.problems().save.replace(problem);
         if previous.is_none() {
-            tracing::error!(fault = %error, "failed to save this node's credentials; retrying");
+            tracing::error!(%error, "failed to save this node's credentials; retrying");
         }
         tokio::time::sleep(SAVE_RETRY_DELAY).await;
     }

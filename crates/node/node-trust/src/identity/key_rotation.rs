@@ -77,7 +77,7 @@ impl KeyRotation {
             failures = failures.saturating_add(1);
             if failures == FAILURES_BEFORE_WARNING {
                 tracing::warn!(
-                    fault = status.message(),
+                    error = status.message(),
                     "a key rotation is stalled; retrying"
                 );
             }

@@ -322,7 +322,7 @@ impl LocalIdentity {
                 return false;
             }
             if let Err(error) = credentials.update_tls(&self.0.tls) {
-                tracing::error!(fault = %error, "failed to load this node's new credentials");
+                tracing::error!(%error, "failed to load this node's new credentials");
             }
             if **self.0.trust.borrow() != credentials.trust {
                 self.0

@@ -50,7 +50,7 @@ pub async fn run(
                     tracing::warn!(%name, "removed an agent that was down for {limit:?}");
                 }
                 Err(status) => {
-                    tracing::warn!(%name, fault = status.message(), "failed to remove a dead agent")
+                    tracing::warn!(%name, error = status.message(), "failed to remove a dead agent")
                 }
             }
         }

@@ -117,7 +117,7 @@ async fn advance_departures(term: Term, authority: &Authority) {
                 && term.is_current()
             {
                 tracing::warn!(
-                    fault = status.message(),
+                    error = status.message(),
                     "failed to revoke a server; retrying"
                 );
             }
@@ -190,7 +190,7 @@ async fn rotate_data_key(authority: &Authority) {
     let keys = authority.keys.clone();
     if let Err(error) = blocking::run(move || keys.rotate()).await {
         tracing::error!(
-            fault = %error,
+            %error,
             "failed to rotate the data key after removing a server; run `skein secret rotate-key`"
         );
     }

@@ -45,7 +45,7 @@ impl IdentityService {
             Ok((change, ()))
         };
         if let Err(status) = authority.transact(prepare).await {
-            tracing::debug!(why = status.message(), "failed to record a node id");
+            tracing::debug!(reason = status.message(), "failed to record a node id");
         }
     }
 

@@ -101,19 +101,19 @@ impl DataKeys {
             Ok(ring) => (ring, false),
             Err(error @ DataKeyError::Io { .. }) => {
                 tracing::error!(
-                    fault = %error,
+                    %error,
                     "failed to read the data keys; they are unavailable until the file is readable"
                 );
                 (DataKeyRing::default(), true)
             }
             Err(error @ DataKeyError::Content { .. }) => {
-                let moved = quarantine(data_dir);
+                let moved_to = quarantine(data_dir);
                 tracing::error!(
-                    fault = %error,
-                    ?moved,
+                    %error,
+                    ?moved_to,
                     "the data key file is corrupt; the keys will be fetched from other nodes"
                 );
-                (DataKeyRing::default(), moved.is_err())
+                (DataKeyRing::default(), moved_to.is_err())
             }
         };
         let state = State {

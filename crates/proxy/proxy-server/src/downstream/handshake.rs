@@ -312,9 +312,9 @@ pub(super) fn report_tls_error(
 ) -> HandshakeFailure {
     let peer = opening.client;
     if acceptor.should_warn(cause) {
-        tracing::warn!(%peer, breach = %cause, "TLS handshake failed");
+        tracing::warn!(%peer, error = %cause, "TLS handshake failed");
     } else {
-        tracing::debug!(%peer, breach = %cause, "TLS handshake failed");
+        tracing::debug!(%peer, error = %cause, "TLS handshake failed");
     }
     opening.handshake_rejected(&format_args!("the TLS handshake failed: {cause}"));
     HandshakeFailure::Tls(cause.kind())

@@ -209,7 +209,7 @@ impl Listeners {
             Err(error) => {
                 tracing::error!(
                     %error,
-                    place = %address,
+                    %address,
                     "failed to register a listener's socket with the worker"
                 );
                 listener.start_drain(self.snapshot.config.defaults.drain_timeout);

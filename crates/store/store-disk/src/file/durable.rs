@@ -30,7 +30,7 @@ pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
                     fs::set_permissions(path, Permissions::from_mode(OWNER_ONLY))
             {
                 // Another user owns it and gives this process access through the group.
-                tracing::warn!(fault = %chmod_error, path = %path.display(), "failed to restrict the directory's permissions; other users may read its \
+                tracing::warn!(error = %chmod_error, path = %path.display(), "failed to restrict the directory's permissions; other users may read its \
                      contents");
             }
             Ok(())

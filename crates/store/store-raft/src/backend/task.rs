@@ -159,7 +159,7 @@ impl BackendTask {
             && self.sizes(&state).can_write(self.written.is_none())
             && let Err(error) = lifecycle::run_low_priority(|| self.write(state))
         {
-            tracing::error!(fault = %error, "the backend failed; this node keeps running, and rebuilds it later");
+            tracing::error!(%error, "the backend failed; this node keeps running, and rebuilds it later");
             self.failed_at = Some(Instant::now());
             self.remove();
         }

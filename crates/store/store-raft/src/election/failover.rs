@@ -127,7 +127,7 @@ impl Failover {
         match self.raft.handle_transfer_leader(request).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::debug!(%error, "cancelled the election"),
-            Err(fatal) => tracing::debug!(%fatal, "cancelled the election: raft has stopped"),
+            Err(error) => tracing::debug!(%error, "cancelled the election: raft has stopped"),
         }
         // Let the election finish before checking again.
         tokio::time::sleep(self.timings.heartbeat).await;

@@ -34,7 +34,7 @@ impl SavedFailures {
     /// The failures that the previous run saved; none if the file is missing or damaged.
     pub fn load(data_dir: &Path) -> Self {
         let saved = file::load(data_dir.join(FILE), HEADER).unwrap_or_else(|error| {
-            tracing::warn!(fault = %error, "failed to load the saved health check failures");
+            tracing::warn!(%error, "failed to load the saved health check failures");
             None
         });
         saved.unwrap_or_default()
@@ -78,7 +78,7 @@ impl SavedFailures {
                 is_dirty = result.is_err();
                 if let Err(error) = result {
                     if !has_failed {
-                        tracing::warn!(fault = %error, "failed to save the health check failures");
+                        tracing::warn!(%error, "failed to save the health check failures");
                     }
                     views.mark_changed();
                 }

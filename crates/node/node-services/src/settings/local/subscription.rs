@@ -76,14 +76,14 @@ impl Subscription {
             let member = &group.members[&self.key];
             let (service, shared, instance) = (&self.service, &self.settings.0, &member.id);
             let version = member.state.as_ref().and_then(|it| it.offered.as_deref());
-            let (version, fault) = (
+            let (version, error) = (
                 version.unwrap_or_default(),
                 member.failure().unwrap_or_default(),
             );
             shared.failures.inc();
-            tracing::error!(%service, %instance, %version, %fault, "an instance failed on its settings");
+            tracing::error!(%service, %instance, %version, %error, "an instance failed on its settings");
             let (node, title) = (&shared.node.name, title(version));
-            let message = format!("an instance on {node} ({instance}) failed on {title}: {fault}");
+            let message = format!("an instance on {node} ({instance}) failed on {title}: {error}");
             self.settings.record(service, message);
         }
     }

@@ -42,9 +42,9 @@ impl Adoption {
                 failures.saturating_add(1)
             };
             if let (Err(status), FAILURES_BEFORE_WARNING) = (result, failures) {
-                let fault = status.message();
+                let error = status.message();
                 tracing::warn!(
-                    fault,
+                    error,
                     "the adoption of the built-in CA is stalled; retrying"
                 );
             }

@@ -36,7 +36,7 @@ impl Transition {
         };
         if let Err(error) = without_identity.validate() {
             tracing::error!(
-                fault = %error,
+                %error,
                 "this node's flags were removed before `skein ca adopt --finish`, so it accepts \
                  only the built-in CA; restore them if other nodes or clients need them"
             );

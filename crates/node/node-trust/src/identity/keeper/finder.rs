@@ -103,8 +103,7 @@ async fn follow(
         }
         None => Box::pin(client::renew_from(servers, &credentials, ATTEMPT_TIMEOUT)).await,
     };
-    let log =
-        |error: &client::Error| tracing::debug!(why = %error, "found no server at another address");
+    let log = |error: &client::Error| tracing::debug!(reason = %error, "found no server at another address");
     let renewal = renewal.inspect_err(log).ok()?;
     if renewal.trust.mesh_id != credentials.trust.mesh_id {
         let listed = credentials.trust.client_addresses().cloned().collect();

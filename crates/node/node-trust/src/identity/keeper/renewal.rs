@@ -27,7 +27,7 @@ pub async fn renew_if_expired(identity: &LocalIdentity) {
     if !identity.certificate().is_valid_at(unix_now())
         && let Err(error) = renew_remotely(identity, Goal::Certificate).await
     {
-        tracing::debug!(why = error, "no server has renewed the certificate");
+        tracing::debug!(reason = error, "no server has renewed the certificate");
     }
 }
 
@@ -97,7 +97,7 @@ async fn catch_up_while_leaderless(identity: &LocalIdentity, ca: &LocalCa) {
 /// with any certificate, and also reveals that this node was removed.
 pub(super) async fn catch_up(identity: &LocalIdentity) {
     if let Err(error) = renew_remotely(identity, Goal::NewerTrust).await {
-        tracing::debug!(why = error, "no server has a newer trust document");
+        tracing::debug!(reason = error, "no server has a newer trust document");
     }
 }
 

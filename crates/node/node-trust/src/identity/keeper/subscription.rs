@@ -32,8 +32,8 @@ pub(super) async fn run(identity: &LocalIdentity, node_id: NodeId) {
                 status.code(),
                 Code::PermissionDenied | Code::Unauthenticated
             );
-            let why = status.message();
-            tracing::debug!(server = %connection.server, why, "the identity watch ended");
+            let reason = status.message();
+            tracing::debug!(server = %connection.server, reason, "the identity watch ended");
         }
         let delay = failover.failed();
         if !failover.has_exhausted() {

@@ -225,7 +225,7 @@ impl Rotation {
                     Ok(()) => continue,
                     Err(reason) => {
                         if interval == POLL_INTERVAL {
-                            tracing::warn!(why = reason, "cannot purge a retired data key yet");
+                            tracing::warn!(reason, "cannot purge a retired data key yet");
                         }
                         interval = (2 * interval).min(POLL_INTERVAL_MAX);
                     }
@@ -291,7 +291,7 @@ impl Rotation {
                 // The next poll retries it.
                 Err(status) => {
                     tracing::warn!(
-                        fault = status.message(),
+                        error = status.message(),
                         "failed to reseal a Secret; retrying"
                     )
                 }

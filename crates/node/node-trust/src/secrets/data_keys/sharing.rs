@@ -180,7 +180,7 @@ async fn generate_first_key(keys: &DataKeys) -> bool {
         Ok(Ok(())) => true,
         Ok(Err(error)) => {
             tracing::error!(
-                fault = %error,
+                %error,
                 "failed to save the data key; Secrets cannot be stored"
             );
             false
@@ -202,9 +202,7 @@ async fn exchange_keys(store: &Store, keys: &DataKeys, peer_addr: &str) -> Optio
         .await
         .ok()?;
     imported
-        .inspect_err(|reason| {
-            tracing::error!(why = reason, peer_addr, "failed to import data keys")
-        })
+        .inspect_err(|reason| tracing::error!(reason, peer_addr, "failed to import data keys"))
         .ok()
 }
 

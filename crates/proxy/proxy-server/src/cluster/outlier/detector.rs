@@ -182,9 +182,9 @@ impl OutlierDetector {
         };
         for (address, ejection) in &current.active {
             if !contains(&before.active, *address) {
-                let (cluster, why) = (&cluster.key, ejection.kind.as_str());
+                let (cluster, reason) = (&cluster.key, ejection.kind.as_str());
                 let address = label(*address);
-                tracing::warn!(%cluster, %address, why, "outlier detection ejected an endpoint");
+                tracing::warn!(%cluster, %address, reason, "outlier detection ejected an endpoint");
             }
         }
         for (address, _) in &before.active {

@@ -399,7 +399,7 @@ async fn establish(
     let tls_stream = handshake.await.map_err(|error| {
         tracing::debug!(
             endpoint = &*endpoint.label,
-            fault = %error,
+            %error,
             "upstream TLS handshake failed"
         );
         ConnectError::Tls(match error {

@@ -226,7 +226,7 @@ fn classify_response_error(
         // Another attempt would get the same response, and the endpoint is not at fault.
         ResponseError::Malformed(HeadError::TooLarge) => Aborted(ReplyReason::ResponseHeadTooLarge),
         ResponseError::Malformed(error) => {
-            tracing::debug!(fault = %error, "malformed response from an upstream");
+            tracing::debug!(%error, "malformed response from an upstream");
             Failed(Reset, ReplyReason::InvalidResponse)
         }
     }

@@ -219,7 +219,7 @@ impl FileState {
     fn fail(&self, path: &str, action: &str, error: &dyn std::error::Error) {
         self.errors.fetch_add(1, Ordering::Relaxed);
         if self.error().replace(error.to_string()).is_none() {
-            tracing::error!(path, fault = %error, "failed to {action} an access log file");
+            tracing::error!(path, %error, "failed to {action} an access log file");
         }
     }
 
