@@ -201,7 +201,7 @@ async fn wait_for_startup(cluster: &mut Cluster) -> anyhow::Result<Option<String
             if status["has_quorum"] == true {
                 return Ok(None);
             }
-            let error = status["nodes"][0]["store_fault"].as_str();
+            let error = status["nodes"][0]["store_error"].as_str();
             if let Some(error) = error.filter(|error| !error.is_empty()) {
                 return Ok(Some(error.to_owned()));
             }

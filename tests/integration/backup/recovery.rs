@@ -228,7 +228,6 @@ fn a_single_node_with_a_damaged_log_recovers_its_applied_state() {
     std::fs::write(mesh.nodes[0].data.join("rows.opening"), "").unwrap();
     let recovered = recover(&mesh.nodes[0], &["--yes"]).ok().json();
     assert!(recovered["log_error"].is_string(), "{recovered}");
-    assert_eq!(recovered["log_fault"], recovered["log_error"]);
     mesh.nodes[0].start();
     mesh.wait_formed();
     assert_eq!(rows(&mesh.nodes[0])["rows"], before["rows"]);
@@ -279,7 +278,7 @@ fn a_mesh_that_lost_its_quorum_is_recovered_from_one_disk() {
     assert_eq!(recovered["mesh_id"], Value::from(old.clone()));
     assert_ne!(recovered["recovered"]["mesh_id"], Value::from(old.clone()));
     let backup_dir = &recovered["recovered"]["backup_dir"];
-    assert!(backup_dir.is_string() && *backup_dir == recovered["recovered"]["kept"]);
+    assert!(backup_dir.is_string());
     for node in &mut mesh.nodes {
         node.start();
     }

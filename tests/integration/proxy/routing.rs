@@ -487,7 +487,7 @@ fn requests_are_logged_and_counted_and_the_config_is_dumped() {
     let dump = node.admin("/config_dump").unwrap();
     let dump: serde_json::Value = serde_json::from_str(&dump.body).unwrap();
     assert_eq!(dump["resources"].as_array().unwrap().len(), 4, "{dump}");
-    assert!(dump["listeners"][0]["fault"].is_null(), "{dump}");
+    assert!(dump["listeners"][0]["error"].is_null(), "{dump}");
 }
 
 #[test]

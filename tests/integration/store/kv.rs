@@ -27,14 +27,7 @@ fn error(result: &CommandOutput) -> (String, String) {
     let error = &error["error"];
     assert_eq!(
         fields(error),
-        [
-            "kind",
-            "reason",
-            "exit_code",
-            "message",
-            "diagnostics",
-            "faults"
-        ],
+        ["kind", "reason", "exit_code", "message", "diagnostics"],
         "{error}"
     );
     assert_eq!(error["exit_code"], result.code);

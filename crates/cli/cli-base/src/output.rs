@@ -243,8 +243,6 @@ struct ErrorBody<'a> {
     exit_code: u8,
     message: &'a str,
     diagnostics: &'a [DiagnosticLine],
-    /// The 0.1 name of `diagnostics`.
-    faults: &'a [DiagnosticLine],
 }
 
 impl<'a> ErrorReport<'a> {
@@ -256,7 +254,6 @@ impl<'a> ErrorReport<'a> {
                 exit_code: error.kind.exit_code(),
                 message: &error.message,
                 diagnostics: &error.diagnostics,
-                faults: &error.diagnostics,
             },
         }
     }
@@ -346,7 +343,6 @@ mod tests {
                 "exit_code": 3,
                 "message": "config refused; nothing was changed",
                 "diagnostics": diagnostics,
-                "faults": diagnostics,
             }})
         );
         assert_eq!(notes.iter().filter(|byte| **byte == b'\n').count(), 1);

@@ -39,8 +39,6 @@ pub(crate) struct ApplyReport {
     /// The change is not staged because of its impact, or in a dry run would not be.
     refused: bool,
     applied: Option<Applied>,
-    /// The 0.1 name of `applied`.
-    in_force: Option<Applied>,
     /// The endpoint that responded.
     endpoint: String,
     /// Whether the change goes out in stages.
@@ -71,7 +69,6 @@ impl ApplyReport {
             impact: None,
             refused: false,
             applied: None,
-            in_force: None,
             endpoint: endpoint.to_owned(),
             staged: response.staged,
             rollout: None,
@@ -162,7 +159,6 @@ impl ApplyReport {
     }
 
     pub(crate) fn set_applied(&mut self, applied: Applied) {
-        self.in_force = Some(applied.clone());
         self.applied = Some(applied);
     }
 
@@ -309,7 +305,6 @@ applied on n1, n2 after 41 ms
             json["warnings"],
             json!([{"text": "Secret/s: it is old; renew it"}])
         );
-        assert_eq!(json["in_force"], json["applied"]);
         assert_eq!(
             json["applied"],
             json!({"nodes": ["n1", "n2"], "waited_ms": 41})
@@ -328,7 +323,7 @@ applied on n1, n2 after 41 ms
             "{text}"
         );
         assert_eq!(
-            (&json["dry_run"], &json["in_force"]),
+            (&json["dry_run"], &json["applied"]),
             (&json!(true), &json!(null))
         );
     }

@@ -128,12 +128,11 @@ mod tests {
         let explanation = json!({
             "config_revision": 5, "method": "GET", "host": "a.test", "path": "/x",
             "listener": {"name": "edge", "bind": "0.0.0.0:80", "protocol": "http", "strict_sni": false},
-            "virtual_host": null, "tried": [], "untold": 0, "chosen": null,
+            "virtual_host": null, "tried": [], "omitted_routes": 0, "chosen": null,
             "outcome": "404: no virtual host of this listener serves a.test",
         });
         let mut expected = explanation.clone();
         expected["node"] = json!("n2");
-        expected["omitted_routes"] = json!(0);
         let explanation = serde_json::from_value(explanation).unwrap();
         let (text, json) = rendered(&ExplainReport {
             node: "n2".into(),

@@ -37,8 +37,6 @@ impl MeshCommand for Peers {
 #[derive(Debug, Serialize)]
 struct PeersReport {
     reported_by: String,
-    /// The 0.1 name of `reported_by`.
-    answered_by: String,
     peers: Vec<Peer>,
     #[serde(skip)]
     now: u64,
@@ -94,8 +92,7 @@ impl PeersReport {
     fn new(response: v1::PeersResponse, now: u64) -> Self {
         let peers = response.peers.into_iter().map(Peer::from).collect();
         Self {
-            reported_by: response.answered_by.clone(),
-            answered_by: response.answered_by,
+            reported_by: response.answered_by,
             peers,
             now,
         }
@@ -202,7 +199,7 @@ x: belongs to mesh 000000000000dead and is excluded; fix its --join addresses
                 "config_revision": 12, "load_percent": 37,
             })
         );
-        assert_eq!([&json["reported_by"], &json["answered_by"]], ["n1"; 2]);
+        assert_eq!(json["reported_by"], "n1");
         assert_eq!(json["peers"][1]["since_unix"], json!(null));
     }
 }

@@ -109,8 +109,6 @@ struct StatusReport {
     failure_tolerance: Option<usize>,
     config_revision: u64,
     reported_by: String,
-    /// The 0.1 name of `reported_by`.
-    answered_by: String,
     cluster_version: Option<String>,
     downgrade: bool,
     live_bytes: u64,
@@ -143,8 +141,6 @@ struct Node {
     /// Why it does not count towards the failure tolerance although it is up.
     voter_error: Option<String>,
     store_error: Option<String>,
-    /// The 0.1 name of `store_error`.
-    store_fault: Option<String>,
     since_unix: Option<u64>,
     load_percent: u32,
 }
@@ -164,27 +160,19 @@ struct Listener {
     bind: String,
     state: &'static str,
     error: Option<String>,
-    /// The 0.1 name of `error`.
-    fault: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
 struct Refusal {
     resource: String,
     error: String,
-    /// The 0.1 name of `error`.
-    fault: String,
 }
 
 /// A problem that does not affect the node's config state.
 #[derive(Debug, Serialize)]
 struct Warning {
     subject: String,
-    /// The 0.1 name of `subject`.
-    about: String,
     message: String,
-    /// The 0.1 name of `message`.
-    fault: String,
 }
 
 /// The name of a config state in text and JSON output.
@@ -246,8 +234,7 @@ impl From<v1::ListenerStatus> for Listener {
             name: listener.name,
             bind: listener.bind,
             state,
-            error: present(listener.fault.clone()),
-            fault: present(listener.fault),
+            error: present(listener.fault),
         }
     }
 }
@@ -256,14 +243,11 @@ impl From<v1::NodeStatus> for Node {
     fn from(node: v1::NodeStatus) -> Self {
         let refusal = |refusal: v1::Refusal| Refusal {
             resource: refusal.resource,
-            error: refusal.fault.clone(),
-            fault: refusal.fault,
+            error: refusal.fault,
         };
         let warning = |warning: v1::Warning| Warning {
-            subject: warning.about.clone(),
-            about: warning.about,
-            message: warning.fault.clone(),
-            fault: warning.fault,
+            subject: warning.about,
+            message: warning.fault,
         };
         Self {
             role: role_label(node.role()),
@@ -279,8 +263,7 @@ impl From<v1::NodeStatus> for Node {
             listeners: node.listeners.into_iter().map(Listener::from).collect(),
             refused: node.refused.into_iter().map(refusal).collect(),
             warnings: node.warnings.into_iter().map(warning).collect(),
-            store_error: present(node.store_fault.clone()),
-            store_fault: present(node.store_fault),
+            store_error: present(node.store_fault),
             since_unix: (node.since != 0).then_some(node.since),
             load_percent: node.load_percent,
         }
@@ -297,8 +280,7 @@ impl StatusReport {
             leader: present(response.leader),
             has_quorum: response.has_quorum,
             config_revision: response.config_revision,
-            reported_by: response.answered_by.clone(),
-            answered_by: response.answered_by,
+            reported_by: response.answered_by,
             cluster_version: present(response.cluster_version),
             downgrade: response.downgrade,
             live_bytes: response.live_bytes,

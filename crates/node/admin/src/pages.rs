@@ -111,16 +111,14 @@ pub(crate) fn respond(query: &Query, source: &dyn AdminSource) -> Response<Full<
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
-/// `fault` and `why` are deprecated aliases of `error` and `reason`.
 fn ready(readiness: Readiness, grant: Grant) -> Response<Full<Bytes>> {
     let (status, body) = match readiness {
-        Readiness::Ready { warning } => (
-            StatusCode::OK,
-            json!({ "ready": true, "error": warning, "fault": warning }),
-        ),
+        Readiness::Ready { warning } => {
+            (StatusCode::OK, json!({ "ready": true, "error": warning }))
+        }
         Readiness::NotReady(reason) => (
             StatusCode::SERVICE_UNAVAILABLE,
-            json!({ "ready": false, "reason": reason, "why": reason }),
+            json!({ "ready": false, "reason": reason }),
         ),
     };
     let body = if grant.includes_details() {
@@ -251,9 +249,9 @@ mod tests {
             serde_json::from_slice::<Value>(&collected.to_bytes()).unwrap()
         };
         let warning = Some("no store".to_owned());
-        let expected = json!({ "ready": true, "error": "no store", "fault": "no store" });
+        let expected = json!({ "ready": true, "error": "no store" });
         assert_eq!(body(Readiness::Ready { warning }).await, expected);
-        let expected = json!({ "ready": false, "reason": "stopping", "why": "stopping" });
+        let expected = json!({ "ready": false, "reason": "stopping" });
         assert_eq!(body(Readiness::NotReady("stopping".into())).await, expected);
     }
 

@@ -1,7 +1,4 @@
 //! The content of the admin port's pages.
-//!
-//! The JSON fields `fault`, `store_fault` and `answered_by` are deprecated. They stay for
-//! compatibility with Skein 0.1, beside `error`, `store_error` and `reported_by`.
 
 use std::sync::Arc;
 
@@ -77,7 +74,6 @@ impl AdminSource for AdminPages {
             "has_quorum": status.has_quorum,
             "config_revision": status.config_revision,
             "reported_by": status.answered_by,
-            "answered_by": status.answered_by,
             "cluster_version": status.cluster_version,
             "downgrade": status.downgrade,
             "live_bytes": status.live_bytes,
@@ -102,7 +98,6 @@ fn listener(outcome: &ListenerStatus) -> Value {
         "name": outcome.name.to_string(),
         "bind": outcome.bind,
         "error": error,
-        "fault": error,
     })
 }
 
@@ -117,6 +112,5 @@ fn node(node: &v1::NodeStatus) -> Value {
         "version": node.version,
         "voter_error": control_api::voter_problem(node),
         "store_error": node.store_fault,
-        "store_fault": node.store_fault,
     })
 }

@@ -7,7 +7,6 @@ mod connection;
 mod filter;
 mod headers;
 mod http2;
-mod json_alias;
 mod listener;
 mod live;
 mod request;
@@ -18,6 +17,7 @@ mod target;
 mod team;
 mod text;
 mod tls;
+mod wire;
 
 use proxy_config::compiled::{
     Cluster, CompiledConfig, Endpoint, HashOn, HostChange, HttpListener, Listener, Protocol,
@@ -71,7 +71,6 @@ pub struct Explanation {
     /// The routes in order, up to the one that matches.
     pub tried: Vec<TriedRoute>,
     /// The number of routes that were tried but are not listed in `tried`.
-    #[serde(flatten, with = "json_alias::omitted_routes")]
     pub omitted_routes: usize,
     /// The filters that apply, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

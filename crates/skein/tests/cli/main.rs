@@ -536,7 +536,8 @@ fn help_exits_with_0() {
 }
 
 const EXPLANATION: &str = r#"{"config_revision":5,"method":"GET","host":"a.test","path":"/x",
-    "listener":null,"virtual_host":null,"tried":[],"untold":0,"chosen":null,"outcome":"404: none"}"#;
+    "listener":null,"virtual_host":null,"tried":[],"omitted_routes":0,"chosen":null,
+    "outcome":"404: none"}"#;
 
 #[test]
 fn explain_queries_the_named_node() {

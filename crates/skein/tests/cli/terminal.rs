@@ -31,7 +31,7 @@ fn tricky_node() -> FakeNode {
     };
     let explanation = json!({
         "config_revision": 5, "method": "GET", "host": TRICKY, "path": "/x", "listener": null,
-        "virtual_host": null, "tried": [], "untold": 0, "chosen": null, "outcome": TRICKY,
+        "virtual_host": null, "tried": [], "omitted_routes": 0, "chosen": null, "outcome": TRICKY,
     });
     let graph = json!({
         "nodes": [{"id": TRICKY, "kind": "route", "label": TRICKY}],

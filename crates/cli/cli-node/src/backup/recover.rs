@@ -293,7 +293,6 @@ mod tests {
             id: NodeId(index as u64),
             client: String::new(),
             reachability: *reachability,
-            answer: *reachability,
         };
         RecoverReport {
             data_dir: "d".into(),
@@ -314,7 +313,6 @@ mod tests {
                 writes: 3,
             }],
             log_error: None,
-            log_fault: None,
             dropped_entries: 0,
             dropped_writes: 0,
             voters: voters.iter().enumerate().map(voter).collect(),
@@ -393,7 +391,7 @@ mod tests {
         assert!(text.contains("after entry 9 will be lost"), "{text}");
         assert_eq!(json["uncertain"][0]["writes"], 3);
         assert_eq!(json["voters"][1]["reachability"], "none");
-        assert_eq!(json["voters"][1]["answer"], "none");
+        assert_eq!(json["voters"][1]["reachability"], "none");
         assert!(json["recovered"].is_null());
     }
 }

@@ -96,29 +96,23 @@ fn json_has_every_field() {
             "gossip": "10.0.0.1:7946", "admin": "10.0.0.1:9901",
         },
         "listeners": [
-            {"name": "edge", "bind": "0.0.0.0:8080", "state": "listening", "error": null, "fault": null},
+            {"name": "edge", "bind": "0.0.0.0:8080", "state": "listening", "error": null},
         ],
         "refused": [],
         "warnings": [{
             "subject": "name api.test:80", "message": "timed out; no addresses",
-            "about": "name api.test:80", "fault": "timed out; no addresses",
         }],
         "voter_error": null,
-        "store_error": null, "store_fault": null, "since_unix": 1_000, "load_percent": 37,
+        "store_error": null, "since_unix": 1_000, "load_percent": 37,
     });
     assert_eq!(json["nodes"][0], first);
     assert_eq!(json["nodes"][1]["id"], json!(null));
     assert_eq!(
-        json["nodes"][1]["store_fault"],
+        json["nodes"][1]["store_error"],
         "the store stopped: no space left on device"
     );
-    assert_eq!(
-        json["nodes"][1]["store_error"],
-        json["nodes"][1]["store_fault"]
-    );
-    assert_eq!(json["reported_by"], json["answered_by"]);
     let error = "endpoints: no such host; correct it";
-    let refused = json!([{"resource": "Cluster api", "error": error, "fault": error}]);
+    let refused = json!([{"resource": "Cluster api", "error": error}]);
     assert_eq!(json["nodes"][1]["refused"], refused);
     assert_eq!(json["mesh_id"], "000000000000beef");
     assert_eq!(
@@ -126,7 +120,7 @@ fn json_has_every_field() {
         (&json!("n1"), &json!(true))
     );
     assert_eq!(
-        (&json["config_revision"], &json["answered_by"]),
+        (&json["config_revision"], &json["reported_by"]),
         (&json!(12), &json!("n1"))
     );
     assert_eq!(

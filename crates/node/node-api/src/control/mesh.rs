@@ -96,8 +96,7 @@ impl Mesh for MeshService {
         request: Request<v1::ExplainRequest>,
     ) -> Result<Response<v1::ExplainResponse>, Status> {
         let explanation = self.explanation(request.into_inner(), None)?;
-        let json = serde_json::to_vec(&explanation)
-            .map_err(|error| Status::internal(format!("skein: {error}")))?;
+        let json = explanation.to_wire().to_string();
         let answered_by = self.info.options.name.to_string();
         Ok(Response::new(v1::ExplainResponse {
             json: json.into(),

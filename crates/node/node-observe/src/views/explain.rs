@@ -45,7 +45,7 @@ pub(super) fn build(
     Ok(Explain {
         origin: context.origin.clone(),
         text: explanation.to_string(),
-        explanation: serde_json::to_value(explanation).expect("an explanation is plain data"),
+        explanation: explanation.to_wire(),
     })
 }
 

@@ -117,25 +117,25 @@ fn explains_the_retry_policy_and_its_source() {
             "",
             "",
             "retry up to 2 times on connect-failure, reset (built in)\n",
-            r#"{"when":["connect-failure","reset"],"times":2,"per_try_timeout":null,"given_by":"built_in","source":"built_in"}"#,
+            r#"{"when":["connect-failure","reset"],"times":2,"per_try_timeout":null,"source":"built_in"}"#,
         ),
         (
             ", retry: {times: 0}",
             "",
             "no retry (from the route)\n",
-            r#"{"when":[],"times":0,"per_try_timeout":null,"given_by":"route","source":"route"}"#,
+            r#"{"when":[],"times":0,"per_try_timeout":null,"source":"route"}"#,
         ),
         (
             "",
             defaults,
             "no retry, per-try timeout 1s (from Defaults)\n",
-            r#"{"when":[],"times":0,"per_try_timeout":"1s","given_by":"defaults","source":"defaults"}"#,
+            r#"{"when":[],"times":0,"per_try_timeout":"1s","source":"defaults"}"#,
         ),
         (
             ", retry: {when: [5xx]}",
             defaults,
             "retry once on 5xx (from the route)\n",
-            r#"{"when":["5xx"],"times":1,"per_try_timeout":null,"given_by":"route","source":"route"}"#,
+            r#"{"when":["5xx"],"times":1,"per_try_timeout":null,"source":"route"}"#,
         ),
     ] {
         let config = compiled(&with(&set(BASE), &(route(retry) + defaults)));
@@ -704,7 +704,7 @@ fn a_tcp_timeout_is_shown_as_an_idle_timeout() {
 }
 
 #[test]
-fn renamed_json_fields_are_written_under_both_names_and_read_from_the_old_one() {
+fn only_the_wire_form_repeats_fields_under_the_names_that_0_6_reads() {
     let ejected = |_: &Cluster, _: &Endpoint| EndpointHealth {
         ejected: Some(proxy_inspect::explain::ExplainedEjection {
             reason: "consecutive_5xx".to_owned(),
@@ -720,7 +720,12 @@ fn renamed_json_fields_are_written_under_both_names_and_read_from_the_old_one() 
     let target = &mut explanation.chosen.as_mut().unwrap().targets[0];
     target.panic_mode = true;
     target.endpoints[0].outside_subset = true;
-    let mut json = serde_json::to_value(&explanation).unwrap();
+    let mut json = explanation.to_wire();
+    // A 0.6 node sends the same.
+    assert_eq!(
+        serde_json::from_value::<Explanation>(json.clone()).unwrap(),
+        explanation
+    );
     let endpoint = "/chosen/targets/0/endpoints/0";
     let (health, ejected) = (
         format!("{endpoint}/health"),
@@ -738,12 +743,8 @@ fn renamed_json_fields_are_written_under_both_names_and_read_from_the_old_one() 
         (&ejected, "remaining", "left"),
     ] {
         let fields = json.pointer_mut(parent).unwrap().as_object_mut().unwrap();
-        let value = fields.remove(name).expect(name);
-        assert_eq!(value, fields[old_name], "{name}");
+        let value = fields.remove(old_name).expect(old_name);
+        assert_eq!(value, fields[name], "{name}");
     }
-    // What remains is what a 0.1 node sends.
-    assert_eq!(
-        serde_json::from_value::<Explanation>(json).unwrap(),
-        explanation
-    );
+    assert_eq!(json, serde_json::to_value(&explanation).unwrap());
 }

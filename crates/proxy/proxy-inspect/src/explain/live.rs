@@ -8,8 +8,6 @@ use proxy_config::Time;
 use proxy_config::compiled::{Cluster, Endpoint, HashPolicy, Labels, Route};
 use serde::{Deserialize, Serialize};
 
-use super::json_alias;
-
 /// The parts of an HTTP request that can be hashed, and the route's hash policies.
 #[derive(Debug, Clone, Copy)]
 pub struct HashInput<'a> {
@@ -126,10 +124,8 @@ pub struct EndpointHealth {
     #[serde(default)]
     pub ejected: Option<ExplainedEjection>,
     /// The percentage of its weight that the endpoint gets during slow start.
-    #[serde(flatten, with = "json_alias::slow_start_percent")]
     pub slow_start_percent: Option<u8>,
     /// How much longer this node prefers other endpoints after a failed connect.
-    #[serde(flatten, with = "json_alias::connect_backoff")]
     pub connect_backoff: Option<Time>,
 }
 
@@ -137,10 +133,8 @@ pub struct EndpointHealth {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExplainedEjection {
     /// The cause, such as `consecutive_5xx`.
-    #[serde(flatten, with = "json_alias::reason")]
     pub reason: String,
     /// The time until the endpoint may return.
-    #[serde(flatten, with = "json_alias::remaining")]
     pub remaining: Time,
 }
 

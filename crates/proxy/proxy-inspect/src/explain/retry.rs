@@ -6,8 +6,6 @@ use proxy_config::Time;
 use proxy_config::compiled::{BackOff, PolicySource, RetriableResponses, RetryPolicy};
 use serde::{Deserialize, Serialize};
 
-use super::json_alias;
-
 /// The effective retry policy of a route.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExplainedRetry {
@@ -30,7 +28,6 @@ pub struct ExplainedRetry {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hedge: bool,
     /// Where the policy was configured.
-    #[serde(flatten, with = "json_alias::source")]
     pub source: PolicySource,
 }
 

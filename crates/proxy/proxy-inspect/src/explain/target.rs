@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::headers::ExplainedHeaders;
 use super::http2::{custom_options, keepalive_times};
-use super::json_alias;
 use super::live::{EndpointHealth, HashInput, HashedEndpoint, LiveState, Verdict};
 use super::tls::ExplainedTls;
 
@@ -24,7 +23,6 @@ pub struct ExplainedTarget {
     /// The target's weight.
     pub weight: u32,
     /// The sum of all targets' weights.
-    #[serde(flatten, with = "json_alias::total_weight")]
     pub total_weight: u32,
     /// The upstream HTTP version.
     #[serde(default)]
@@ -79,7 +77,6 @@ pub struct ExplainedTarget {
     /// When fewer than this percentage of the endpoints are healthy, all are used.
     pub panic_threshold: u8,
     /// Whether the cluster is below its panic threshold now.
-    #[serde(flatten, with = "json_alias::panic_mode")]
     pub panic_mode: bool,
     /// The slow start window, if enabled.
     #[serde(default)]
@@ -141,7 +138,6 @@ pub struct ExplainedEndpoint {
     #[serde(default)]
     pub source: Option<String>,
     /// Whether the endpoint is outside the route's subset.
-    #[serde(flatten, with = "json_alias::outside_subset")]
     pub outside_subset: bool,
     /// Whether the endpoint gets no traffic until a health check first passes
     /// (`hold_new_endpoints`).

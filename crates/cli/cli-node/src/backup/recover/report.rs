@@ -32,8 +32,6 @@ pub(super) struct RecoverReport {
     pub(super) uncertain: Vec<UncertainLine>,
     /// What is wrong with the log. If set, it is used only up to its first missing entry.
     pub(super) log_error: Option<String>,
-    /// The 0.1 name of `log_error`.
-    pub(super) log_fault: Option<String>,
     /// The entries that a damaged log had after `last_index`, and the writes in the intact ones.
     pub(super) dropped_entries: u64,
     pub(super) dropped_writes: usize,
@@ -56,8 +54,6 @@ pub(super) struct Recovered {
     /// Where the new mesh continues.
     new_revision: i64,
     backup_dir: String,
-    /// The 0.1 name of `backup_dir`.
-    kept: String,
     pub(super) root_password_reset: bool,
 }
 
@@ -68,13 +64,11 @@ impl Recovered {
         new_revision: i64,
         backup_dir: &Path,
     ) -> Self {
-        let backup_dir = backup_dir.display().to_string();
         Self {
             mesh_id,
             node_id,
             new_revision,
-            kept: backup_dir.clone(),
-            backup_dir,
+            backup_dir: backup_dir.display().to_string(),
             root_password_reset: false,
         }
     }
@@ -108,7 +102,6 @@ impl RecoverReport {
                 .map(line)
                 .collect(),
             log_error: state.log_error.clone(),
-            log_fault: state.log_error.clone(),
             dropped_entries: state.dropped_entries,
             dropped_writes: state.dropped_writes,
             voters,

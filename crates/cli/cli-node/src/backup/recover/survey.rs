@@ -26,8 +26,6 @@ pub(super) struct VoterLine {
     pub(super) id: NodeId,
     pub(super) client: String,
     pub(super) reachability: Reachability,
-    /// The 0.1 name of `reachability`.
-    pub(super) answer: Reachability,
 }
 
 impl VoterLine {
@@ -37,7 +35,6 @@ impl VoterLine {
             id: voter.id,
             client: voter.client_addr.clone(),
             reachability,
-            answer: reachability,
         }
     }
 }
