@@ -406,8 +406,6 @@ fn protocol_mismatch_counters(registry: &mut Registry) -> [Counter; 3] {
     let family = Family::<[(&str, &str); 1], Counter>::default();
     let help = "Connections closed for using the wrong protocol";
     registry.register("skein_port_protocol_mismatches", help, family.clone());
-    let help = "Deprecated alias of skein_port_protocol_mismatches_total";
-    registry.register("skein_port_strangers", help, family.clone());
     ["client", "peer", "admin"].map(|port| family.get_or_create_owned(&[("port", port)]))
 }
 

@@ -19,28 +19,6 @@ use telemetry::Registry;
 use crate::status::handle::StatusHandle;
 use crate::status::process::ProcessCollector;
 
-/// Metrics that are also exported under the name that Skein 0.1 used.
-const DEPRECATED_ALIASES: &[(&str, &str)] = &[
-    ("skein_dns_names", "skein_names"),
-    ("skein_dns_names_failing", "skein_names_failing"),
-    (
-        "skein_dns_names_failing_seconds",
-        "skein_names_failing_seconds",
-    ),
-    ("skein_store_corrupt", "skein_store_damaged"),
-    (
-        "skein_store_corruption_no_majority",
-        "skein_store_undecided",
-    ),
-    ("skein_store_error", "skein_store_fault"),
-    ("skein_store_repairs", "skein_store_heals"),
-    (
-        "skein_store_verified_unix_seconds",
-        "skein_store_agreed_unix_seconds",
-    ),
-    ("skein_task_failures", "skein_task_faults"),
-];
-
 /// Registers the node's metrics and the process metrics.
 pub fn register(registry: &mut Registry, status: StatusHandle, backups: Arc<BackupStats>) {
     let started = status.sources.info.started;
@@ -207,15 +185,9 @@ fn encode_integrity(out: &mut Gauges<'_>, store: &Store) -> fmt::Result {
 struct Gauges<'a>(DescriptorEncoder<'a>);
 
 impl Gauges<'_> {
-    /// Encodes one gauge, and its deprecated alias if it has one.
     fn put(&mut self, name: &str, help: &str, value: impl TryInto<i64>) -> fmt::Result {
         let gauge = ConstGauge::new(value.try_into().unwrap_or(i64::MAX));
-        let kind = || gauge.metric_type();
-        gauge.encode(self.0.encode_descriptor(name, help, None, kind())?)?;
-        if let Some((_, alias)) = DEPRECATED_ALIASES.iter().find(|(it, _)| *it == name) {
-            let help = format!("Deprecated alias of {name}");
-            gauge.encode(self.0.encode_descriptor(alias, &help, None, kind())?)?;
-        }
-        Ok(())
+        let kind = gauge.metric_type();
+        gauge.encode(self.0.encode_descriptor(name, help, None, kind)?)
     }
 }

@@ -87,7 +87,7 @@ fn without_section(page: &str, heading: &str) -> String {
 }
 
 #[test]
-fn the_reference_lists_every_metric_and_aliases_match_their_replacements() {
+fn the_reference_lists_every_metric() {
     let metrics = scrape();
     // These exist only for a configured filter, so `tidy::docs` checks them against the source.
     let page = without_section(PAGE, "## Filters");
@@ -95,32 +95,21 @@ fn the_reference_lists_every_metric_and_aliases_match_their_replacements() {
     let page = without_section(&page, "## Identity");
     // These need an agent, so `identity::agents` checks them.
     let page = without_section(&page, "## Agents");
-    let (reference, aliases) = page.split_once("## Deprecated aliases").unwrap();
     let is_metric = |(_, kind): &(&str, &str)| ["counter", "gauge", "histogram"].contains(kind);
-    let types: BTreeMap<&str, &str> = rows(reference).filter(is_metric).collect();
-    let aliases: BTreeMap<&str, &str> = rows(aliases).collect();
+    let types: BTreeMap<&str, &str> = rows(&page).filter(is_metric).collect();
 
     let mut exported = BTreeSet::new();
     for line in metrics.lines().filter_map(|it| it.strip_prefix("# TYPE ")) {
         let (family, kind) = line.split_once(' ').unwrap();
         let suffix = if kind == "counter" { "_total" } else { "" };
         let name = format!("{family}{suffix}");
-        let documented = aliases.get(&*name).copied().unwrap_or(&name);
-        assert_eq!(types.get(documented), Some(&kind), "the row of {name}");
+        assert_eq!(types.get(&*name), Some(&kind), "the row of {name}");
         exported.insert(name);
     }
-    for name in types.keys().chain(aliases.keys()) {
+    for name in types.keys() {
         assert!(
             exported.contains(*name) || OMITTED_WHILE_EMPTY.contains(name),
             "{name} is not exported"
         );
-    }
-
-    let samples = |name: &str| -> BTreeSet<&str> {
-        let lines = metrics.lines().filter_map(|line| line.strip_prefix(name));
-        lines.filter(|rest| rest.starts_with([' ', '{'])).collect()
-    };
-    for (alias, replacement) in aliases {
-        assert_eq!(samples(alias), samples(replacement), "{alias}");
     }
 }

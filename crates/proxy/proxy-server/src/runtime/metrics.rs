@@ -169,11 +169,6 @@ const LISTENER_GAUGES: &[Definition<ListenerCounters>] = &[
         |c| &c.connections_parked,
     ),
     (
-        "http_downstream_cx_resting",
-        "Alias of http_downstream_cx_parked",
-        |c| &c.connections_parked,
-    ),
-    (
         "http_downstream_rq_active",
         "Downstream requests in flight",
         |c| &c.requests_active,

@@ -20,14 +20,10 @@ async fn the_page_has_every_metric() {
     let metrics = proxy.metrics();
     let lines_starting = |start| metrics.lines().filter_map(move |it| it.strip_prefix(start));
     assert!(lines_starting("# TYPE ").count() > 0);
-    for (help, kind) in lines_starting("# HELP ").zip(lines_starting("# TYPE ")) {
-        let (name, help) = help.split_once(' ').unwrap();
-        let (_, kind) = kind.split_once(' ').unwrap();
+    for line in lines_starting("# TYPE ") {
+        let (name, kind) = line.split_once(' ').unwrap();
         let total = if kind == "counter" { "_total" } else { "" };
-        let row = match help.strip_prefix("Alias of ") {
-            Some(replacement) => format!("| `{name}` | `{}` |", replacement.trim_end_matches('.')),
-            None => format!("| `{name}{total}` | {kind} |"),
-        };
+        let row = format!("| `{name}{total}` | {kind} |");
         assert!(
             METRICS_PAGE.contains(&row),
             "docs/reference/metrics.md lacks {row}"

@@ -288,7 +288,7 @@ async fn requests_are_logged_as_json() {
         assert_eq!(lines[0][field], value, "{field}");
     }
     assert_eq!(lines[0]["upstream"], backend.address.to_string());
-    assert_eq!(lines[0]["tries"], lines[0]["attempts"]);
+    assert_eq!(lines[0].get("tries"), None);
     let numbers = ["status", "bytes_received", "attempts"].map(|field| lines[0][field].as_u64());
     assert_eq!(numbers, [Some(200), Some(3), Some(1)]);
     assert_eq!(

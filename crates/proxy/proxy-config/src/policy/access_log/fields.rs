@@ -32,8 +32,9 @@ pub enum JsonField {
 
 impl JsonField {
     pub(super) fn all_standard() -> Box<[Self]> {
-        let all = StandardField::ALL.iter().copied();
-        all.map(Self::Standard).collect()
+        StandardField::in_standard_line()
+            .map(Self::Standard)
+            .collect()
     }
 
     pub(super) fn template(&self) -> Option<&Template> {

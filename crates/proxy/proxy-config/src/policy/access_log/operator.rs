@@ -58,7 +58,7 @@ standard_fields! {
     Cluster "cluster",
     Upstream "upstream",
     Attempts "attempts",
-    // The name of `attempts` in 0.1.
+    // Stored formats may name `attempts` like this. The standard line omits it.
     Tries "tries",
     UserAgent "user_agent",
     RequestId "request_id",
@@ -72,14 +72,21 @@ standard_fields! {
     WouldRejectRule "would_reject_rule",
 }
 
+impl StandardField {
+    /// The fields that are logged unless `fields` selects others.
+    pub(super) fn in_standard_line() -> impl Iterator<Item = Self> {
+        let all = Self::ALL.iter().copied();
+        all.filter(|field| *field != Self::Tries)
+    }
+}
+
 impl FromStr for StandardField {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        let all = Self::ALL.iter().copied();
-        all.clone().find(|it| it.name() == text).ok_or_else(|| {
-            let current = all.filter(|field| *field != Self::Tries);
-            let names: Vec<_> = current.map(Self::name).collect();
+        let mut all = Self::ALL.iter().copied();
+        all.find(|it| it.name() == text).ok_or_else(|| {
+            let names: Vec<_> = Self::in_standard_line().map(Self::name).collect();
             let remedy = match text.contains('%') {
                 true => format!("give the operator a name, as in {{ name: {text:?} }}"),
                 false => suggest(text, &names),

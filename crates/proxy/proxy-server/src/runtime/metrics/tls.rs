@@ -60,8 +60,6 @@ struct CertificateMetrics {
     expires_in: &'static str,
     reloads: &'static str,
     load_failed: &'static str,
-    /// The name that `load_failed` had in version 0.1.
-    load_failed_alias: &'static str,
 }
 
 const LISTENERS: &CertificateMetrics = &CertificateMetrics {
@@ -69,14 +67,12 @@ const LISTENERS: &CertificateMetrics = &CertificateMetrics {
     expires_in: "listener_ssl_certificate_expires_in_seconds",
     reloads: "listener_ssl_reload",
     load_failed: "listener_ssl_load_failed",
-    load_failed_alias: "listener_ssl_refused",
 };
 const CLUSTERS: &CertificateMetrics = &CertificateMetrics {
     label: "cluster",
     expires_in: "cluster_ssl_certificate_expires_in_seconds",
     reloads: "cluster_ssl_reload",
     load_failed: "cluster_ssl_load_failed",
-    load_failed_alias: "cluster_ssl_refused",
 };
 
 fn encode_certificates(
@@ -104,17 +100,11 @@ fn encode_certificates(
     }
     let help =
         "1 if the latest certificates could not be loaded; the previous ones, if any, stay active";
-    let alias_help = format!("Alias of {}", names.load_failed);
-    for (name, help) in [
-        (names.load_failed, help),
-        (names.load_failed_alias, &alias_help),
-    ] {
-        let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for status in statuses {
-            let labels = [(label, &*status.name)];
-            let has_failed = i64::from(status.is_rejected);
-            metric.encode_family(&labels)?.encode_gauge(&has_failed)?;
-        }
+    let mut metric = encoder.encode_descriptor(names.load_failed, help, None, MetricType::Gauge)?;
+    for status in statuses {
+        let labels = [(label, &*status.name)];
+        let has_failed = i64::from(status.is_rejected);
+        metric.encode_family(&labels)?.encode_gauge(&has_failed)?;
     }
     Ok(())
 }
