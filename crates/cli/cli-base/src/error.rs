@@ -226,8 +226,8 @@ impl From<ClientError> for CommandError {
             }
             ClientError::Answered { code, message } => Self::failed(match code {
                 Code::Unimplemented => format!(
-                    "the endpoint does not implement this request ({message}); check that it is \
-                     a Skein node of the same release"
+                    "the server is too old for this request, or does not offer it ({message}); \
+                     check that it runs Skein 0.6 or later"
                 ),
                 _ if message.is_empty() => code.description().to_owned(),
                 _ => match remedy(&message) {

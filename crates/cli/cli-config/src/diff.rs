@@ -57,8 +57,7 @@ pub struct Diff {
 impl MeshCommand for Diff {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (differs, shown) = if let Some(from) = self.from {
-            let report =
-                history::diff(session, change::DiffRequest { from, to: self.to }, output).await?;
+            let report = history::diff(session, change::DiffRequest { from, to: self.to }).await?;
             (report.differs(), output.show(&report))
         } else {
             let report = self.compare_files(session).await?;
@@ -102,7 +101,7 @@ impl Diff {
     }
 
     /// The result of a dry run for `secret` alone. `None` if that is refused or denied, which happens
-    /// only to a Secret that changes, or on a server older than 0.5.
+    /// only to a Secret that changes.
     async fn compare_on_server(
         &self,
         session: &Session,

@@ -52,7 +52,7 @@ pub struct Show {
 impl MeshCommand for History {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let limit = self.limit.unwrap_or(0);
-        let response = history::versions(session, change::HistoryRequest { limit }, output).await?;
+        let response = history::versions(session, change::HistoryRequest { limit }).await?;
         output.show(&HistoryReport {
             config_revision: response.config_revision,
             total: response.total,
@@ -64,8 +64,7 @@ impl MeshCommand for History {
 impl MeshCommand for Show {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let Self { version, full } = self;
-        let response =
-            history::show(session, change::ShowRequest { version, full }, output).await?;
+        let response = history::show(session, change::ShowRequest { version, full }).await?;
         let config = response.resources.iter().map(|json| manifest::parse(json));
         output.show(&ShowReport {
             config: full.then(|| config.collect()).transpose()?,
@@ -79,9 +78,8 @@ impl MeshCommand for Show {
 pub(crate) async fn diff(
     session: &Session,
     request: change::DiffRequest,
-    output: &mut Output<'_>,
 ) -> Result<DiffReport, CommandError> {
-    let response = history::diff(session, request, output).await?;
+    let response = history::diff(session, request).await?;
     Ok(DiffReport {
         from: request.from,
         to: response.to,

@@ -34,7 +34,7 @@ pub(crate) struct ApplyReport {
     summary: Summary,
     pub(crate) changes: Vec<Change>,
     pub(crate) warnings: Vec<DiagnosticLine>,
-    /// `None` if nothing changes, for a rollback, and if the node is older than 0.3.
+    /// `None` if nothing changes, and for a rollback.
     impact: Option<Impact>,
     /// The change is not staged because of its impact, or in a dry run would not be.
     refused: bool,
@@ -114,8 +114,7 @@ impl ApplyReport {
         Err(CommandError::new(ErrorKind::Impact, message))
     }
 
-    /// The lines for standard error: an impact that is harmful or that the result does not show, or
-    /// that there was no assessment where one is expected.
+    /// The lines for standard error: an impact that is harmful or that the result does not show.
     pub(crate) fn impact_warning(&self, is_accepted: bool) -> Vec<String> {
         match &self.impact {
             Some(it) if !self.shows_impact() => match acceptance::warning(it) {
@@ -128,17 +127,6 @@ impl ApplyReport {
             // An older edition stages what v0.4 refuses.
             Some(it) if self.staged && !self.refused && !is_accepted => {
                 Vec::from_iter(acceptance::warning(it))
-            }
-            None if self.shows_impact() && self.has_effect() && self.restored_version.is_none() => {
-                let ignored = if is_accepted {
-                    ", and --accept-impact has no effect"
-                } else {
-                    ""
-                };
-                vec![format!(
-                    "warning: the impact on traffic was not judged{ignored}; that needs a server \
-                     of version 0.3 or newer"
-                )]
             }
             _ => Vec::new(),
         }

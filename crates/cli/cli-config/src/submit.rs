@@ -267,7 +267,7 @@ pub(crate) async fn wait_and_show(
     output.show(&report)
 }
 
-/// `None` also if the mesh does not report roll-outs, as 0.1 does not.
+/// `None` also if the roll-outs cannot be read.
 async fn active_rollout(session: &Session) -> Option<Rollout> {
     let newest = change::StatusRequest {
         version: 0,

@@ -3,7 +3,7 @@
 use std::io;
 
 use cli_base::client::session::{MeshCommand, Session};
-use cli_base::client::views::{ViewQuery, is_too_new};
+use cli_base::client::views::ViewQuery;
 use cli_base::error::CommandError;
 use cli_base::output::{Output, StyledReport, TextWriter, age};
 use mesh_report::view::{Doctor, Finding, Outcome, Problem, ViewName};
@@ -56,20 +56,10 @@ impl MeshCommand for DoctorCommand {
 
 impl DoctorCommand {
     async fn fetch(&self, session: &Session) -> Result<Doctor, CommandError> {
-        let plain = ViewQuery::new(ViewName::Doctor);
-        let query = plain
-            .clone()
+        let query = ViewQuery::new(ViewName::Doctor)
             .with("fresh", Some(true))
             .with("can_stop", self.can_stop.as_ref());
-        match query.send(session).await {
-            Err(error) if is_too_new(&error) => match self.can_stop {
-                Some(_) => Err(CommandError::failed(
-                    "--can-stop needs a server that runs 0.3 or later, and none responded",
-                )),
-                None => plain.send(session).await,
-            },
-            result => result,
-        }
+        query.send(session).await
     }
 }
 

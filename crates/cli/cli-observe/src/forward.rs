@@ -2,7 +2,6 @@
 
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -28,8 +27,7 @@ const CONNECTIONS_MAX: usize = 128;
 const CHUNK_BYTES_MAX: usize = 32 << 10;
 /// How long the server gets to end the call of an aborted connection.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(10);
-const UNSUPPORTED: &str =
-    "the server cannot forward; that needs Skein 0.4 or later, and a mesh with the built-in CA";
+const UNSUPPORTED: &str = "the server cannot forward; that needs a mesh with the built-in CA";
 
 /// Reach a port of a Service from this machine, which needs only a login
 #[derive(Debug, clap::Args)]
@@ -139,30 +137,21 @@ impl Drop for LocalSocket {
     }
 }
 
-/// Calls the first server that responds and can forward.
+/// Calls the first server that responds.
 async fn call<T, F: Future<Output = Result<T, Status>>>(
     session: &Session,
     method: impl Fn(ForwardingClient<CallChannel>) -> F,
 ) -> Result<T, CommandError> {
-    let (method, skipped) = (&method, &AtomicUsize::new(0));
+    let method = &method;
     let attempt = |channel| async move {
         match method(ForwardingClient::new(channel)).await {
-            Err(status) if is_unsupported(&status) => {
-                match skipped.fetch_add(1, Ordering::Relaxed) + 1 < session.endpoints().len() {
-                    true => Err(Status::unavailable(UNSUPPORTED)),
-                    false => Err(Status::failed_precondition(UNSUPPORTED)),
-                }
+            Err(status) if status.code() == Code::Unimplemented => {
+                Err(Status::failed_precondition(UNSUPPORTED))
             }
             result => result,
         }
     };
     Ok(Box::pin(session.store().read(attempt)).await?)
-}
-
-/// A server of 0.3 denies these roles every method that it does not know.
-fn is_unsupported(status: &Status) -> bool {
-    let denials = ["denied for the role viewer", "denied for the role monitor"];
-    status.code() == Code::Unimplemented || denials.iter().any(|it| status.message().contains(it))
 }
 
 async fn serve(

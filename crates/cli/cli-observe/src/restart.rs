@@ -57,7 +57,7 @@ impl MeshCommand for RestartCommand {
         let query = ViewQuery::new(ViewName::Instances)
             .with("service", Some(&service))
             .with("settings", Some(true));
-        let mut sequence = Sequence::new(&fetch(&query, session).await?, self.retry);
+        let mut sequence = Sequence::new(&query.send(session).await?, self.retry);
         let service = short_name(&service);
         if sequence.instances.is_empty() && sequence.skipped.is_empty() {
             let message = format!("{service} has no running instance; start one with `skein run`");
@@ -118,7 +118,7 @@ impl RestartCommand {
                     _ => Ok(()),
                 };
                 tokio::time::sleep(POLL_INTERVAL).await;
-                (sent, fetch(query, session).await)
+                (sent, query.send(session).await)
             };
             let (sent, view) = Box::pin(poll).await;
             let observed = view.map(|view| sequence.observe(&view));
@@ -159,17 +159,6 @@ impl RestartCommand {
         session.store().read(call).await?;
         Ok(())
     }
-}
-
-async fn fetch(query: &ViewQuery, session: &Session) -> Result<Instances, CommandError> {
-    let view: Instances = query.send(session).await?;
-    if view.services.iter().any(|it| it.holders.is_none()) {
-        return Err(CommandError::failed(format!(
-            "the server {} cannot restart instances; upgrade it to 0.4, or use another",
-            view.origin.reported_by
-        )));
-    }
-    Ok(view)
 }
 
 /// The result of `restart`, also after a failure.

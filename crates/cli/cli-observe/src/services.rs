@@ -38,16 +38,7 @@ impl MeshCommand for ServicesCommand {
         let mut view: Instances = query().send(session).await?;
         // This query calls every node. An instance may run Settings that the server does not have.
         if lists_instances || has_settings(&view.services) {
-            match query()
-                .with("settings", Some(true))
-                .send::<Instances>(session)
-                .await
-            {
-                Ok(full) => view = full,
-                // A server of version 0.2 refuses the parameter.
-                Err(error) if has_settings(&view.services) => return Err(error),
-                Err(_) => {}
-            }
+            view = query().with("settings", Some(true)).send(session).await?;
         }
         let report = ServicesReport {
             view,

@@ -67,7 +67,7 @@ impl MeshCommand for Status {
     }
 }
 
-/// `None` if no server has an xDS port, or the clients cannot be read, as from a 0.1 node.
+/// `None` if no server has an xDS port, or the clients cannot be read.
 async fn xds_clients(session: &Session) -> Option<Xds> {
     let fetched = tokio::time::timeout(XDS_TIMEOUT, xds::fetch(session, XDS_CLIENTS_MAX)).await;
     fetched.ok()?.ok().filter(|view| !view.servers.is_empty())
@@ -86,7 +86,7 @@ async fn voters(session: &Session) -> Vec<u64> {
         .collect()
 }
 
-/// The newest roll-out; `None` if it cannot be read, as from a 0.1 node.
+/// The newest roll-out; `None` if it cannot be read.
 async fn last_rollout(session: &Session) -> Option<Rollout> {
     let request = change::StatusRequest {
         version: 0,

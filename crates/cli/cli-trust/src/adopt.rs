@@ -72,10 +72,6 @@ async fn adopt(session: &Session, request: &AdoptRequest) -> Result<AdoptRespons
 fn command_error(error: ClientError) -> CommandError {
     let kind = match &error {
         ClientError::Answered { code, .. } => match code {
-            Code::Unimplemented => {
-                let message = "this server has no built-in CA; upgrade every member to 0.2 first";
-                return CommandError::new(ErrorKind::Refused, message);
-            }
             Code::FailedPrecondition => ErrorKind::Refused,
             Code::InvalidArgument => ErrorKind::Usage,
             _ => return error.into(),

@@ -93,7 +93,7 @@ impl Export {
             ));
         }
         let anchor = identity.credentials().trust.anchor.ok_or_else(|| {
-            CommandError::not_found("the mesh has no trust anchor yet; upgrade its servers to 0.3, and finish any adoption")
+            CommandError::not_found("the mesh has no trust anchor yet; finish any adoption")
         })?;
         output.show(&ExportReport {
             fingerprint: anchor.certificate.fingerprint().to_string(),

@@ -108,21 +108,23 @@ fn the_options_of_a_change_reach_the_node() {
             "",
         );
     }
-    assert_result(&run_against(&node, "config rollback --namespace a"), 2, "");
 }
 
 #[test]
-fn an_option_is_never_dropped_for_a_0_1_node() {
-    let node = FakeNode::start(Script {
-        apply: Some(Ok(created(5))),
-        ..Default::default()
-    });
+fn a_server_that_lacks_a_call_is_reported_as_too_old() {
+    let node = FakeNode::start(Script::default());
     let (_dir, file) = with_file(CLUSTER);
-    for flags in ["--rollout", "--confirm-within 1m", "--owner git", "-m why"] {
-        let result = run_against(&node, &format!("apply -f {file} {flags}"));
-        assert_result(&result, 1, "upgrade every node");
+    for line in [
+        &format!("apply -f {file}"),
+        "config history",
+        "config history --namespace a",
+        "config rollback --namespace a",
+        "kv history a/",
+        "kv restore a/ --to 3",
+        "doctor",
+    ] {
+        assert_result(&run_against(&node, line), 1, "the server is too old");
     }
-    assert!(node.script(|script| script.applied.is_empty()));
 }
 
 #[test]

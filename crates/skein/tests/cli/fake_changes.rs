@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use control_api::change::changes_server::Changes;
+use control_api::change::proposals_server::Proposals;
 use control_api::change::rollouts_server::Rollouts;
 use control_api::change::{self as pb, ChangeResponse};
 use parking_lot::Mutex;
@@ -14,6 +15,8 @@ use tonic::{Request, Response, Status};
 pub(crate) struct ChangeScript {
     /// The response to every apply and rollback.
     pub(crate) change: ChangeResponse,
+    /// If set, every apply fails with this instead.
+    pub(crate) refusal: Option<Status>,
     pub(crate) versions: Vec<pb::Version>,
     /// Returned in order; the last one repeats.
     pub(crate) rollouts: VecDeque<Result<pb::Rollout, Status>>,
@@ -26,8 +29,36 @@ pub(crate) struct ChangeScript {
 pub(crate) struct ChangeService(pub(crate) Arc<Mutex<ChangeScript>>);
 
 impl ChangeScript {
+    /// Every change has this result.
+    pub(crate) fn returning(result: control_api::v1::ApplyResponse) -> Self {
+        let mut script = Self::default();
+        script.change.result = Some(result);
+        script
+    }
+
+    /// Every change fails with this status.
+    pub(crate) fn refusing(status: Status) -> Self {
+        Self {
+            refusal: Some(status),
+            ..Self::default()
+        }
+    }
+
     fn changes(&self) -> Vec<control_api::v1::Change> {
         self.change.result.clone().unwrap_or_default().changes
+    }
+}
+
+impl Proposals for ChangeService {
+    async fn submit(
+        &self,
+        request: Request<pb::SubmitRequest>,
+    ) -> Result<Response<pb::SubmitResponse>, Status> {
+        let change = request.map(|submitted| submitted.change.unwrap());
+        Ok(Response::new(pb::SubmitResponse {
+            change: Some(self.apply(change).await?.into_inner()),
+            ..Default::default()
+        }))
     }
 }
 
@@ -38,7 +69,10 @@ impl Changes for ChangeService {
     ) -> Result<Response<ChangeResponse>, Status> {
         let mut script = self.0.lock();
         script.applied.push(request.into_inner());
-        Ok(Response::new(script.change.clone()))
+        match &script.refusal {
+            Some(refusal) => Err(refusal.clone()),
+            None => Ok(Response::new(script.change.clone())),
+        }
     }
 
     async fn rollback(

@@ -1,6 +1,6 @@
 //! A scripted fake node on a real socket.
 //!
-//! It implements the `skein.v1` services and keeps keys in a map. Replication, admission and
+//! It implements `skein.v1.Mesh`, and keeps keys in a map. Replication, admission and
 //! routing are covered by the integration tests.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use control_api::change::changes_server::ChangesServer;
+use control_api::change::proposals_server::ProposalsServer;
 use control_api::change::rollouts_server::RolloutsServer;
-use control_api::v1::config_server::{Config, ConfigServer};
 use control_api::v1::mesh_server::{Mesh, MeshServer};
-use control_api::v1::{self, ApplyRequest, ExplainRequest};
+use control_api::v1::{self, ExplainRequest};
 use lifecycle::ShutdownTrigger;
 use parking_lot::Mutex;
 use rpc::{Port, Protocols, Services};
@@ -30,7 +30,6 @@ use crate::fake_changes::{ChangeScript, ChangeService};
 /// The node's scripted responses and the requests that it received.
 #[derive(Debug, Default)]
 pub(crate) struct Script {
-    pub(crate) apply: Option<Result<v1::ApplyResponse, Status>>,
     /// Returned in order; the last one repeats.
     pub(crate) statuses: VecDeque<v1::StatusResponse>,
     pub(crate) explain: Bytes,
@@ -38,7 +37,6 @@ pub(crate) struct Script {
     pub(crate) keys: BTreeMap<Bytes, Bytes>,
     /// The chunks of a snapshot, and what the stream does after them.
     pub(crate) snapshot: (Vec<Bytes>, StreamEnd),
-    pub(crate) applied: Vec<ApplyRequest>,
     pub(crate) explained: Vec<ExplainRequest>,
 }
 
@@ -63,16 +61,17 @@ pub(crate) struct FakeNode {
 }
 
 impl FakeNode {
-    /// A node that follows `script`. Like version 0.1, it has no history and no roll-outs.
+    /// A node that follows `script`. It has no services for config changes.
     pub(crate) fn start(script: Script) -> Self {
         Self::serve(script, Services::default(), ChangeService::default())
     }
 
-    /// A node that also has the services for the history and roll-outs.
+    /// A node that also has the services for config changes and roll-outs.
     pub(crate) fn start_with_changes(script: Script, changes: ChangeScript) -> Self {
         let changes = ChangeService(Arc::new(Mutex::new(changes)));
         let services = Services::default()
             .with(ChangesServer::new(changes.clone()))
+            .with(ProposalsServer::new(changes.clone()))
             .with(RolloutsServer::new(changes.clone()));
         Self::serve(script, services, changes)
     }
@@ -88,7 +87,6 @@ impl FakeNode {
         let address = listener.local_addr().unwrap();
         let service = Service(Arc::clone(&script));
         let services = services
-            .with(ConfigServer::new(service.clone()))
             .with(MeshServer::new(service.clone()))
             .with(MaintenanceServer::new(service.clone()))
             .with(KvServer::new(service));
@@ -111,7 +109,7 @@ impl FakeNode {
         read(&mut self.script.lock())
     }
 
-    /// Like [`Self::script`], for the history and roll-outs.
+    /// Like [`Self::script`], for config changes and roll-outs.
     pub(crate) fn changes<T>(&self, read: impl FnOnce(&mut ChangeScript) -> T) -> T {
         read(&mut self.changes.0.lock())
     }
@@ -128,31 +126,6 @@ fn header() -> Option<ResponseHeader> {
         revision: REVISION,
         ..Default::default()
     })
-}
-
-impl Config for Service {
-    async fn apply(
-        &self,
-        request: Request<ApplyRequest>,
-    ) -> Result<Response<v1::ApplyResponse>, Status> {
-        let mut script = self.0.lock();
-        script.applied.push(request.into_inner());
-        let unplanned = || Status::internal("no response to apply was scripted");
-        script
-            .apply
-            .clone()
-            .ok_or_else(unplanned)?
-            .map(Response::new)
-    }
-
-    async fn rotate_data_key(
-        &self,
-        _: Request<v1::RotateDataKeyRequest>,
-    ) -> Result<Response<v1::RotateDataKeyResponse>, Status> {
-        Err(Status::internal(
-            "no response to rotate_data_key was scripted",
-        ))
-    }
 }
 
 impl Mesh for Service {

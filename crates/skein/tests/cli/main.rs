@@ -18,6 +18,7 @@ use std::process::{Command, Stdio};
 
 use bytes::Bytes;
 use control_api::v1;
+use fake_changes::ChangeScript;
 use fake_node::{FakeNode, Script};
 use serde_json::{Value, json};
 use tonic::Status;
@@ -286,7 +287,7 @@ fn accepts_a_resource_as_kind_slash_name() {
 
 #[test]
 fn broken_documents_are_refused_before_anything_is_sent() {
-    let node = FakeNode::start(Script::default());
+    let node = FakeNode::start_with_changes(Script::default(), ChangeScript::default());
     let (_dir, file) =
         with_file("kind: Cluster\nname: api\nendpoints: [\"10.0.0.1:80\"]\ncolour: red\n");
     for command in ["apply", "apply --dry-run", "config diff"] {
@@ -310,16 +311,12 @@ fn broken_documents_are_refused_before_anything_is_sent() {
         (&diagnostic["line"], &diagnostic["column"]),
         (&json!(4), &json!(1))
     );
-    assert!(node.script(|script| script.applied.is_empty()));
+    assert!(node.changes(|script| script.applied.is_empty()));
 }
 
 #[test]
 fn all_documents_are_sent_in_one_request() {
-    let script = Script {
-        apply: Some(Ok(created(5))),
-        ..Default::default()
-    };
-    let node = FakeNode::start(script);
+    let node = FakeNode::start_with_changes(Script::default(), ChangeScript::returning(created(5)));
     let (_dir, file) = with_file(&format!("{CLUSTER}---\n{}", CLUSTER.replace("api", "web")));
     let (_other_dir, other) = with_file(&CLUSTER.replace("api", "old"));
     let result = run_against(
@@ -331,7 +328,7 @@ fn all_documents_are_sent_in_one_request() {
         result.text(),
         "created    Cluster/api\nconfig revision 5: 1 created\n"
     );
-    let applied = node.script(|script| script.applied.clone());
+    let applied = node.changes(|script| script.applied.clone());
     assert_eq!((applied.len(), applied[0].documents.len()), (1, 3));
     let sent: Value = serde_json::from_slice(&applied[0].documents[1].json).unwrap();
     assert_eq!(
@@ -344,11 +341,8 @@ fn all_documents_are_sent_in_one_request() {
 #[test]
 fn a_refused_config_exits_with_3_and_lists_the_diagnostics() {
     let message = "skein: config refused: Cluster/api: a: b; c\nListener/edge: d: e; f";
-    let refused = Some(Err(Status::invalid_argument(message)));
-    let node = FakeNode::start(Script {
-        apply: refused,
-        ..Default::default()
-    });
+    let refusing = ChangeScript::refusing(Status::invalid_argument(message));
+    let node = FakeNode::start_with_changes(Script::default(), refusing);
     let (_dir, file) = with_file(CLUSTER);
     let result = run_against(&node, &format!("apply -f {file}"));
     assert_eq!(result.code, 3);
@@ -362,7 +356,7 @@ fn a_refused_config_exits_with_3_and_lists_the_diagnostics() {
         ),
         (3, Some(2))
     );
-    let deletes = node.script(|script| script.applied[1].deletes.clone());
+    let deletes = node.changes(|script| script.applied[1].deletes.clone());
     assert_eq!(
         (&*deletes[0].kind, &*deletes[0].namespace, &*deletes[0].name),
         ("Cluster", "default", "api")
@@ -371,11 +365,7 @@ fn a_refused_config_exits_with_3_and_lists_the_diagnostics() {
 
 #[test]
 fn a_dry_run_shows_the_changes() {
-    let script = Script {
-        apply: Some(Ok(created(5))),
-        ..Default::default()
-    };
-    let node = FakeNode::start(script);
+    let node = FakeNode::start_with_changes(Script::default(), ChangeScript::returning(created(5)));
     let (_dir, file) = with_file(CLUSTER);
     let result = run_against(&node, &format!("apply -f {file} --dry-run"));
     assert!(
@@ -385,7 +375,7 @@ fn a_dry_run_shows_the_changes() {
         "{}",
         result.text()
     );
-    assert!(node.script(|script| script.applied[0].dry_run));
+    assert!(node.changes(|script| script.applied[0].options.as_ref().unwrap().dry_run));
 }
 
 #[test]
@@ -409,11 +399,10 @@ fn apply_waits_until_every_live_node_has_applied_the_config() {
         ]),
     ];
     let script = Script {
-        apply: Some(Ok(created(5))),
         statuses: statuses.into(),
         ..Default::default()
     };
-    let fake = FakeNode::start(script);
+    let fake = FakeNode::start_with_changes(script, ChangeScript::returning(created(5)));
     let (_dir, file) = with_file(CLUSTER);
     let result = run_against(&fake, &format!("apply -f {file} --wait -o json"));
     assert_eq!(result.code, 0, "{}", result.err);

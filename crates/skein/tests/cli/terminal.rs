@@ -6,6 +6,7 @@ use control_api::v1;
 use serde_json::json;
 use tonic::Status;
 
+use crate::fake_changes::ChangeScript;
 use crate::fake_node::{FakeNode, Script};
 use crate::{CLUSTER, CommandOutput, node, run_against, status, with_file};
 

@@ -3,7 +3,7 @@
 use control_api::change::changes_client::ChangesClient;
 use control_api::change::proposals_client::ProposalsClient;
 use control_api::change::rollouts_client::RolloutsClient;
-use control_api::{ACCEPT_KEY, MESSAGE_BYTES_MAX, change, v1};
+use control_api::{ACCEPT_KEY, MESSAGE_BYTES_MAX, change};
 use store_api::etcdserverpb::MemberListRequest;
 use store_api::etcdserverpb::cluster_client::ClusterClient;
 pub use store_client::claimed_author;
@@ -17,7 +17,7 @@ use crate::error::{CommandError, ErrorKind};
 /// The accepted ids must fit into a request's headers.
 const ACCEPT_BYTES_MAX: usize = 32 << 10;
 
-/// Assesses a change and commits it. A node older than 0.3 only commits it.
+/// Assesses a change and commits it.
 pub async fn submit(
     session: &Session,
     request: &change::SubmitRequest,
@@ -38,28 +38,15 @@ pub async fn submit(
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
         async move { Ok(client.submit(request).await?.into_inner()) }
     };
-    let change = request.change.clone().unwrap_or_default();
-    let response = match is_dry_run(change.options.as_ref()) {
+    let change = request.change.as_ref();
+    let response = match is_dry_run(change.and_then(|change| change.options.as_ref())) {
         true => session.store().read(call).await,
         false => session.store().write_once(call).await,
     };
-    match response {
-        Err(error) if request.if_revision.is_none() && may_lack_proposals(&error) => {
-            Ok(change::SubmitResponse {
-                change: Some(apply(session, &change).await?),
-                ..Default::default()
-            })
-        }
-        Err(error) if may_lack_proposals(&error) => Err(CommandError::failed(
-            "the node cannot check --if-revision, so nothing was changed; upgrade it to version \
-             0.3 or newer",
-        )),
-        response => response.map_err(command_error),
-    }
+    response.map_err(command_error)
 }
 
-/// Changes the config without an assessment. A 0.1 node gets the request through `skein.v1`, if
-/// that can express it.
+/// Changes the config without an assessment.
 pub async fn apply(
     session: &Session,
     request: &change::ApplyRequest,
@@ -73,14 +60,6 @@ pub async fn apply(
         true => session.store().read(call).await,
         false => session.store().write_once(call).await,
     };
-    if response.as_ref().is_err_and(may_lack_the_method)
-        && let Some(plain) = without_options(request)
-    {
-        return Ok(change::ChangeResponse {
-            result: Some(session.apply(plain).await?),
-            ..Default::default()
-        });
-    }
     response.map_err(command_error)
 }
 
@@ -128,54 +107,18 @@ pub async fn steer(
     session.store().write(call).await.map_err(command_error)
 }
 
-/// A 0.2 node denies an unknown method to a user who may not read the whole config. A later node
-/// names the missing permission instead.
-fn may_lack_proposals(error: &ClientError) -> bool {
-    let denied = store_api::errors::permission_denied();
-    may_lack_the_method(error)
-        || matches!(error, ClientError::Answered { message, .. } if message == denied.message())
-}
-
-/// A 0.1 node applies its default limit of 4 MiB to a request before it looks the method up.
-fn may_lack_the_method(error: &ClientError) -> bool {
-    let ClientError::Answered { code, message } = error else {
-        return false;
-    };
-    *code == Code::Unimplemented
-        || (*code == Code::ResourceExhausted && message.contains("message larger than max"))
-}
-
 pub(super) fn is_dry_run(options: Option<&change::ChangeOptions>) -> bool {
     options.is_some_and(|options| options.dry_run)
 }
 
-/// The same request in `skein.v1`; `None` if an option other than the author would be lost.
-fn without_options(request: &change::ApplyRequest) -> Option<v1::ApplyRequest> {
-    let mut rest = request.clone();
-    let mut options = rest.options.take().unwrap_or_default();
-    let plain = v1::ApplyRequest {
-        documents: std::mem::take(&mut rest.documents),
-        deletes: std::mem::take(&mut rest.deletes),
-        dry_run: std::mem::take(&mut options.dry_run),
-    };
-    options.claimed_author.clear();
-    let is_plain =
-        rest == change::ApplyRequest::default() && options == change::ChangeOptions::default();
-    is_plain.then_some(plain)
-}
-
 pub(super) fn command_error(error: ClientError) -> CommandError {
     match &error {
-        ClientError::Answered { code, .. } => match code {
-            Code::Unimplemented => CommandError::failed(
-                "the node has no config history and no roll-outs; upgrade every node to version \
-                 0.2 or newer",
-            ),
-            Code::Aborted | Code::FailedPrecondition => CommandError {
-                kind: ErrorKind::Refused,
-                ..error.into()
-            },
-            _ => error.into(),
+        ClientError::Answered {
+            code: Code::Aborted | Code::FailedPrecondition,
+            ..
+        } => CommandError {
+            kind: ErrorKind::Refused,
+            ..error.into()
         },
         ClientError::NotFound { message } => {
             CommandError::not_found(message.trim_start_matches("skein: "))
@@ -192,21 +135,4 @@ pub(super) fn changes(channel: CallChannel) -> ChangesClient<CallChannel> {
 
 fn rollouts_of(channel: CallChannel) -> RolloutsClient<CallChannel> {
     RolloutsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_large_request_falls_back_to_0_1_and_a_full_store_does_not() {
-        let exhausted = |message: &str| ClientError::Answered {
-            code: Code::ResourceExhausted,
-            message: message.to_owned(),
-        };
-        let too_large = exhausted("grpc: received message larger than max (5000000 vs. 4194304)");
-        assert!(may_lack_the_method(&too_large));
-        let full = exhausted("etcdserver: mvcc: database space exceeded");
-        assert!(!may_lack_the_method(&full));
-    }
 }

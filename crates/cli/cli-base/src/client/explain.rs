@@ -22,7 +22,7 @@ pub(super) async fn call(
     };
     let mut views = ViewsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let json = match views.query(query).await {
-        Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) => {
+        Err(status) if status.code() == Code::PermissionDenied => {
             return Err(denial);
         }
         result => result?.into_inner().json,

@@ -2,15 +2,11 @@
 
 use control_api::change::namespaces_client::NamespacesClient;
 use control_api::{MESSAGE_BYTES_MAX, change};
-use store_client::{CallChannel, ClientError};
-use tonic::Code;
+use store_client::CallChannel;
 
 use crate::client::changes::{changes, command_error, is_dry_run};
 use crate::client::session::Session;
 use crate::error::CommandError;
-use crate::output::Output;
-
-const IGNORED: &str = "warning: a node before version 0.3 ignores --namespace in the history";
 
 /// Restores an earlier config.
 pub async fn rollback(
@@ -32,27 +28,22 @@ pub async fn rollback(
         true => session.store().read(call).await,
         false => session.store().write_once(call).await,
     };
-    response.map_err(|error| rollback_error(session, error))
+    response.map_err(command_error)
 }
 
 /// Lists versions.
 pub async fn versions(
     session: &Session,
     request: change::HistoryRequest,
-    output: &mut Output<'_>,
 ) -> Result<change::HistoryResponse, CommandError> {
-    if let Some(namespace) = session.namespace() {
-        let call = |channel| async move {
-            let (namespace, request) = (namespace.to_owned(), Some(request));
-            let request = change::NamespaceHistoryRequest { namespace, request };
-            Ok(namespaces(channel).history(request).await?.into_inner())
+    let call = |channel| async move {
+        let Some(namespace) = session.namespace().map(str::to_owned) else {
+            return Ok(changes(channel).history(request).await?.into_inner());
         };
-        match session.store().read(call).await {
-            Err(error) if is_unimplemented(&error) => output.note(IGNORED),
-            response => return response.map_err(command_error),
-        }
-    }
-    let call = |channel| async move { Ok(changes(channel).history(request).await?.into_inner()) };
+        let request = Some(request);
+        let request = change::NamespaceHistoryRequest { namespace, request };
+        Ok(namespaces(channel).history(request).await?.into_inner())
+    };
     session.store().read(call).await.map_err(command_error)
 }
 
@@ -60,20 +51,15 @@ pub async fn versions(
 pub async fn show(
     session: &Session,
     request: change::ShowRequest,
-    output: &mut Output<'_>,
 ) -> Result<change::ShowResponse, CommandError> {
-    if let Some(namespace) = session.namespace() {
-        let call = |channel| async move {
-            let (namespace, request) = (namespace.to_owned(), Some(request));
-            let request = change::NamespaceShowRequest { namespace, request };
-            Ok(namespaces(channel).show(request).await?.into_inner())
+    let call = |channel| async move {
+        let Some(namespace) = session.namespace().map(str::to_owned) else {
+            return Ok(changes(channel).show(request).await?.into_inner());
         };
-        match session.store().read(call).await {
-            Err(error) if is_unimplemented(&error) => output.note(IGNORED),
-            response => return response.map_err(command_error),
-        }
-    }
-    let call = |channel| async move { Ok(changes(channel).show(request).await?.into_inner()) };
+        let request = Some(request);
+        let request = change::NamespaceShowRequest { namespace, request };
+        Ok(namespaces(channel).show(request).await?.into_inner())
+    };
     session.store().read(call).await.map_err(command_error)
 }
 
@@ -81,37 +67,18 @@ pub async fn show(
 pub async fn diff(
     session: &Session,
     request: change::DiffRequest,
-    output: &mut Output<'_>,
 ) -> Result<change::DiffResponse, CommandError> {
-    if let Some(namespace) = session.namespace() {
-        let call = |channel| async move {
-            let (namespace, request) = (namespace.to_owned(), Some(request));
-            let request = change::NamespaceDiffRequest { namespace, request };
-            Ok(namespaces(channel).diff(request).await?.into_inner())
+    let call = |channel| async move {
+        let Some(namespace) = session.namespace().map(str::to_owned) else {
+            return Ok(changes(channel).diff(request).await?.into_inner());
         };
-        match session.store().read(call).await {
-            Err(error) if is_unimplemented(&error) => output.note(IGNORED),
-            response => return response.map_err(command_error),
-        }
-    }
-    let call = |channel| async move { Ok(changes(channel).diff(request).await?.into_inner()) };
+        let request = Some(request);
+        let request = change::NamespaceDiffRequest { namespace, request };
+        Ok(namespaces(channel).diff(request).await?.into_inner())
+    };
     session.store().read(call).await.map_err(command_error)
 }
 
 pub(super) fn namespaces(channel: CallChannel) -> NamespacesClient<CallChannel> {
     NamespacesClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-fn is_unimplemented(error: &ClientError) -> bool {
-    matches!(error, ClientError::Answered { code, .. } if *code == Code::Unimplemented)
-}
-
-fn rollback_error(session: &Session, error: ClientError) -> CommandError {
-    match is_unimplemented(&error) && session.namespace().is_some() {
-        true => CommandError::usage(
-            "the node has no history per namespace; upgrade it to version 0.3, or remove \
-             --namespace to select all namespaces",
-        ),
-        false => command_error(error),
-    }
 }

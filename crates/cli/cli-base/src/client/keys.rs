@@ -29,50 +29,28 @@ pub async fn history(
     Box::pin(store.read(call)).await.map_err(classify)
 }
 
-/// Like [`history`], with the messages. A 0.5 server has none, and no `restorable_revision`.
+/// Like [`history`], with the messages.
 pub async fn annotated_history(
     store: &Client,
     request: &HistoryRequest,
 ) -> Result<AnnotatedHistory, ClientError> {
-    let call = |channel: CallChannel| async move {
-        match changes(channel.clone()).history(request.clone()).await {
-            Err(status) if is_unknown_method(status.code(), status.message()) => {
-                Ok(AnnotatedHistory {
-                    history: Some(client(channel).history(request.clone()).await?.into_inner()),
-                    ..Default::default()
-                })
-            }
-            response => Ok(response?.into_inner()),
-        }
+    let call = |channel| async move {
+        Ok(changes(channel)
+            .history(request.clone())
+            .await?
+            .into_inner())
     };
     Box::pin(store.read(call)).await
 }
 
-/// Plans the writes that bring keys back to an earlier state. A 0.5 server fails if keys are
-/// missing, and with `wants_to_skip` the error explains that.
+/// Plans the writes that bring keys back to an earlier state.
 pub async fn plan_restore(
     store: &Client,
     request: &PlanRestoreRequest,
-    wants_to_skip: bool,
 ) -> Result<PartialRestore, CommandError> {
-    let call = |channel: CallChannel| async move {
-        match changes(channel.clone()).plan_restore(request.clone()).await {
-            Err(status) if is_unknown_method(status.code(), status.message()) => {
-                let response = client(channel).plan_restore(request.clone()).await;
-                let response = response.map_err(|status| match status.code() {
-                    Code::FailedPrecondition if wants_to_skip => {
-                        let cause = "the server is older than 0.6, and cannot skip keys";
-                        tonic::Status::failed_precondition(format!("{}; {cause}", status.message()))
-                    }
-                    _ => status,
-                })?;
-                Ok(PartialRestore {
-                    plan: Some(response.into_inner()),
-                    ..Default::default()
-                })
-            }
-            response => Ok(response?.into_inner()),
-        }
+    let call = |channel| async move {
+        let response = changes(channel).plan_restore(request.clone()).await?;
+        Ok(response.into_inner())
     };
     Box::pin(store.read(call)).await.map_err(classify)
 }
@@ -83,23 +61,12 @@ pub async fn commit(
     request: &CommitRequest,
     message: &str,
 ) -> Result<AnnotatedCommitResponse, CommandError> {
-    // Both calls have the same write id, so an attempt on another server cannot write twice.
-    let call = |channel: CallChannel| async move {
-        if !message.is_empty() {
-            let annotated = AnnotatedCommit {
-                commit: Some(request.clone()),
-                message: message.to_owned(),
-            };
-            match changes(channel.clone()).commit(annotated).await {
-                Err(status) if is_unknown_method(status.code(), status.message()) => {}
-                response => return Ok(response?.into_inner()),
-            }
-        }
-        let response = client(channel).commit(request.clone()).await?;
-        Ok(AnnotatedCommitResponse {
-            revision: response.into_inner().revision,
-            keys_without_history: 0,
-        })
+    let call = |channel| async move {
+        let annotated = AnnotatedCommit {
+            commit: Some(request.clone()),
+            message: message.to_owned(),
+        };
+        Ok(changes(channel).commit(annotated).await?.into_inner())
     };
     Box::pin(store.write_once(call)).await.map_err(classify)
 }
@@ -127,19 +94,8 @@ pub async fn predict(store: &Client, request: &CommitRequest) -> Result<Predicti
     if request.writes.is_empty() {
         return Ok(Prediction::Accepted);
     }
-    let call = |channel| async move {
-        let mut previews = PreviewsClient::new(channel);
-        // 0.5 would reject a large request for its size, before it finds the method unknown.
-        previews.check(CommitRequest::default()).await?;
-        previews.check(request.clone()).await
-    };
-    let response = match Box::pin(store.read(call)).await {
-        Ok(response) => response.into_inner(),
-        Err(ClientError::Answered { code, message }) if is_unknown_method(code, &message) => {
-            return Ok(Prediction::unknown("the server is older than 0.6"));
-        }
-        Err(error) => return Err(error.into()),
-    };
+    let call = |channel| async move { PreviewsClient::new(channel).check(request.clone()).await };
+    let response = Box::pin(store.read(call)).await?.into_inner();
     if !response.refusal.is_empty() {
         let message = response.refusal.trim_start_matches("skein: ");
         return Ok(Prediction::Refused(message.to_owned()));
@@ -152,13 +108,6 @@ pub async fn predict(store: &Client, request: &CommitRequest) -> Result<Predicti
          whole prefix",
         response.unchecked_sizes.join(" and KeyPolicy/")
     )))
-}
-
-/// A server denies viewers and services the methods that it does not know. A missing permission for
-/// a key has etcd's text instead.
-fn is_unknown_method(code: Code, message: &str) -> bool {
-    code == Code::Unimplemented
-        || (code == Code::PermissionDenied && message != errors::permission_denied().message())
 }
 
 /// Removes earlier values of a key.

@@ -6,7 +6,7 @@ use control_api::change::{ActiveRequest, HistoryRequest, Origin, Version};
 use control_api::{MUST_WAIT, QUEUE_KEY, v1};
 use store_api::etcdserverpb::LeaseGrantRequest;
 use store_client::ClientError;
-use tonic::{Code, Request};
+use tonic::{Request, Status};
 
 use crate::client::changes::command_error;
 use crate::client::history::{self, namespaces};
@@ -33,10 +33,7 @@ pub async fn in_order<T>(
     output: &mut Output<'_>,
     send: impl AsyncFn() -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
-    let queued_at = newest(session, output, 1)
-        .await?
-        .first()
-        .map_or(0, |it| it.number);
+    let queued_at = newest(session, 1).await?.first().map_or(0, |it| it.number);
     let store = session.store();
     let grant = LeaseGrantRequest {
         ttl: QUEUE_TTL_SECS,
@@ -51,7 +48,7 @@ pub async fn in_order<T>(
     let sending = async {
         loop {
             first_in_queue(session, output, lease).await?;
-            check_not_overruled(session, output, queued_at).await?;
+            check_not_overruled(session, queued_at).await?;
             let sent = when_free(session, output, &send).await;
             // A command that does not queue may have started a roll-out in between.
             let is_refused = matches!(&sent, Err(it) if it.kind == ErrorKind::Refused);
@@ -73,23 +70,15 @@ pub async fn in_order<T>(
     sent
 }
 
-async fn newest(
-    session: &Session,
-    output: &mut Output<'_>,
-    limit: u32,
-) -> Result<Vec<Version>, CommandError> {
+async fn newest(session: &Session, limit: u32) -> Result<Vec<Version>, CommandError> {
     let request = HistoryRequest { limit };
-    Ok(history::versions(session, request, output).await?.versions)
+    Ok(history::versions(session, request).await?.versions)
 }
 
 /// An urgent fix, a rollback or an abort ends the active roll-out, and a change that was queued
 /// before it would undo it at once.
-async fn check_not_overruled(
-    session: &Session,
-    output: &mut Output<'_>,
-    queued_at: u64,
-) -> Result<(), CommandError> {
-    let versions = newest(session, output, VERSIONS_MAX).await?;
+async fn check_not_overruled(session: &Session, queued_at: u64) -> Result<(), CommandError> {
+    let versions = newest(session, VERSIONS_MAX).await?;
     let is_urgent = |it: &&Version| {
         it.number > queued_at && matches!(it.origin(), Origin::AllNow | Origin::Rollback)
     };
@@ -108,8 +97,8 @@ async fn check_not_overruled(
 struct Position {
     /// The version of the active roll-out, or 0.
     active: u64,
-    /// The commands ahead; `None` if the server keeps no queue.
-    ahead: Option<u32>,
+    /// The commands ahead.
+    ahead: u32,
 }
 
 async fn position(session: &Session, lease: i64) -> Result<Position, ClientError> {
@@ -118,9 +107,10 @@ async fn position(session: &Session, lease: i64) -> Result<Position, ClientError
         request.metadata_mut().insert(QUEUE_KEY, lease.into());
         let response = namespaces(channel).contend(request).await?;
         let ahead = response.metadata().get(QUEUE_KEY);
+        let ahead = ahead.and_then(|value| value.to_str().ok()?.parse().ok());
         Ok(Position {
             active: response.get_ref().version,
-            ahead: ahead.and_then(|it| it.to_str().ok()?.parse().ok()),
+            ahead: ahead.ok_or_else(|| Status::unimplemented("it keeps no queue"))?,
         })
     };
     session.store().read(call).await
@@ -147,19 +137,14 @@ async fn first_in_queue(
             since = Instant::now();
         }
         let line = match now {
-            Some(Position { active: 0, ahead })
-                if since.elapsed() >= START_TIMEOUT * ahead.unwrap_or(0) =>
-            {
+            Some(Position { active: 0, ahead }) if since.elapsed() >= START_TIMEOUT * ahead => {
                 return Ok(());
             }
             Some(Position { active, ahead }) => {
-                let place = match ahead {
-                    Some(ahead) => format!("at position {}", ahead + 1),
-                    None => "in no order, because the server is older than 0.5".to_owned(),
-                };
+                let queued = format!("queued at position {}", ahead + 1);
                 match active {
-                    0 => format!("queued {place}"),
-                    _ => format!("queued {place}, behind the roll-out of version {active}"),
+                    0 => queued,
+                    _ => format!("{queued}, behind the roll-out of version {active}"),
                 }
             }
             None => "waiting for a server that has a quorum".to_owned(),
@@ -192,10 +177,6 @@ pub async fn when_free<T>(
         match end_of_rollout(session).await {
             // The next attempt outlasts an election, or reports the outage.
             Ok(()) | Err(ClientError::Unavailable { .. }) => {}
-            Err(ClientError::Answered {
-                code: Code::Unimplemented,
-                ..
-            }) => return Err(refusal),
             Err(error) => return Err(command_error(error)),
         }
     }

@@ -1,6 +1,5 @@
 //! Queries a view of the mesh, as the dashboard does.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +10,7 @@ use control_api::report::{Parameter, QueryRequest};
 use mesh_report::view::{Origin, ViewName};
 use serde::de::DeserializeOwned;
 use store_client::{CallChannel, ClientError};
-use tonic::{Code, Status};
+use tonic::Code;
 
 use crate::client::session::Session;
 use crate::error::CommandError;
@@ -20,10 +19,6 @@ use crate::output::Output;
 /// How long an instance may be absent from its node's report before it has vanished. A holder needs
 /// a moment to reconnect to a node that has restarted.
 pub const ABSENCE_MAX: Duration = Duration::from_secs(5);
-/// Part of the error of a server whose version of a view takes no parameters.
-const NO_PARAMETERS: &str = "has no parameters";
-/// Why such a server is skipped.
-const TOO_OLD: &str = "it runs a version without this view";
 
 /// A view with its parameters.
 #[derive(Debug, Clone)]
@@ -57,33 +52,14 @@ impl ViewQuery {
     }
 }
 
-/// Fetches a view's JSON. A server that is too old for the view or its parameters is skipped like
-/// one that is down, until every endpoint has had its turn.
+/// Fetches a view's JSON.
 pub async fn fetch(session: &Session, request: &QueryRequest) -> Result<Bytes, ClientError> {
-    let (endpoints, skipped) = (session.endpoints().len(), &AtomicUsize::new(0));
     let call = |channel: CallChannel| {
         let request = request.clone();
-        async move {
-            let mut client = ViewsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-            match client.query(request).await {
-                Ok(response) => Ok(response.into_inner().json),
-                Err(status)
-                    if (status.code() == Code::Unimplemented
-                        || status.message().contains(NO_PARAMETERS))
-                        && skipped.fetch_add(1, Ordering::Relaxed) + 1 < endpoints =>
-                {
-                    Err(Status::unavailable(TOO_OLD))
-                }
-                Err(status) => Err(status),
-            }
-        }
+        let mut client = ViewsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        async move { Ok(client.query(request).await?.into_inner().json) }
     };
     session.store().read(call).await
-}
-
-/// Whether a query failed because the servers that responded are too old for it.
-pub fn is_too_new(error: &CommandError) -> bool {
-    error.message.contains(NO_PARAMETERS) || error.message.contains(TOO_OLD)
 }
 
 /// One line for each node whose report a view lacks, and one for a lost quorum.

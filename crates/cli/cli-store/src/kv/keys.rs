@@ -145,7 +145,7 @@ impl MeshCommand for Del {
         let covers_config =
             self.prefix && CONFIG_PREFIX.as_bytes().starts_with(self.key.as_bytes());
         let warning = match covers_config {
-            true => config_warning(session, output).await,
+            true => config_warning(session).await,
             false => None,
         };
         let response = session.store().delete_range(request).await?;
@@ -163,7 +163,7 @@ impl MeshCommand for Del {
 }
 
 /// The warning for a delete that is about to remove the whole config; `None` if there is none.
-async fn config_warning(session: &Session, output: &mut Output<'_>) -> Option<String> {
+async fn config_warning(session: &Session) -> Option<String> {
     let request = RangeRequest {
         key: CONFIG_PREFIX.into(),
         range_end: prefix_end(CONFIG_PREFIX.as_bytes()),
@@ -173,7 +173,7 @@ async fn config_warning(session: &Session, output: &mut Output<'_>) -> Option<St
     if session.store().range(request).await.ok()?.count == 0 {
         return None;
     }
-    let remedy = match history::versions(session, HistoryRequest { limit: 1 }, output).await {
+    let remedy = match history::versions(session, HistoryRequest { limit: 1 }).await {
         Ok(history) => format!("run `skein config rollback {}`", history.config_revision),
         Err(_) => "apply its files".to_owned(),
     };

@@ -5,6 +5,7 @@ use std::process::Command;
 use control_api::v1::{self, ConfigState};
 
 use super::tricky_node;
+use crate::fake_changes::ChangeScript;
 use crate::fake_node::{FakeNode, Script};
 use crate::{CLUSTER, created, finish, node, run_against, skein, status, with_file};
 
@@ -168,11 +169,11 @@ fn a_wait_overwrites_its_progress_and_leaves_only_the_result() {
                 node("b", ConfigState::Synced, b),
             ])
         };
-        FakeNode::start(Script {
-            apply: Some(Ok(created(5))),
+        let script = Script {
             statuses: [at(4, 4), at(4, 4), at(4, 4), at(5, 4), at(5, 5)].into(),
             ..Script::default()
-        })
+        };
+        FakeNode::start_with_changes(script, ChangeScript::returning(created(5)))
     };
     let (_dir, file) = with_file(CLUSTER);
     let line = format!("apply -f {file} --wait");

@@ -87,7 +87,7 @@ impl Restore {
             selection: Some(selection.clone()),
             target: self.to,
         };
-        let response = keys::plan_restore(session.store(), &request, self.skip_missing).await;
+        let response = keys::plan_restore(session.store(), &request).await;
         if !matches!(&response, Err(error) if error.kind != ErrorKind::Refused) {
             check_slash(session.store(), &selection).await?;
         }
