@@ -2,6 +2,9 @@
 //!
 //! Contains the messages, clients and server traits generated from `proto/`, and the constants
 //! that both sides share. The node implements the services, and the CLI calls them.
+//!
+//! Skein's Rust API is what `docs/store/from-code.md` shows, with the types that those calls need.
+//! Everything else in this crate is internal, and may change in any release.
 
 mod tolerance;
 

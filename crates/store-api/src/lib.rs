@@ -2,6 +2,9 @@
 //!
 //! This crate holds the `.proto` files, the code that `tools/codegen` generates from them, and
 //! etcd's error messages. It has no sockets, no state and no conversions to other crates' types.
+//!
+//! Skein's Rust API is what `docs/store/from-code.md` shows, with the types that those calls need.
+//! Everything else in this crate is internal, and may change in any release.
 
 pub mod errors;
 pub mod verdict;

@@ -32,6 +32,9 @@
 //! [`Client::from_env`] takes these settings from etcdctl's variables instead, and
 //! [`Client::from_login`] from a `skein login`. The types in this crate's signatures are
 //! re-exported, so a program needs only it and tokio.
+//!
+//! Skein's Rust API is what `docs/store/from-code.md` shows, with the types that those calls need.
+//! Everything else in this crate is internal, and may change in any release.
 
 mod auth;
 mod channel;

@@ -3,6 +3,9 @@
 //!
 //! This is the only crate that uses rustls, whose types are public only for QUIC's keys. It does
 //! not authorize anything, and knows application protocols only by their ALPN names.
+//!
+//! Skein's Rust API is what `docs/store/from-code.md` shows, with the types that those calls need.
+//! Everything else in this crate is internal, and may change in any release.
 
 mod clock;
 mod error;
@@ -16,7 +19,6 @@ mod provider;
 mod proxy;
 pub mod service;
 mod source;
-mod v0_1;
 mod verify;
 mod version;
 mod x509;
@@ -44,8 +46,6 @@ pub use proxy::session::{Negotiated, Session};
 pub use proxy::tickets::{SharedTickets, TicketKey, TicketKeys};
 pub use proxy::upstream::{ClientContext, ClientSettings};
 pub use source::{LoadError, PemSource, TlsFiles};
-#[doc(hidden)]
-pub use v0_1::{Fault, Files, LOOK_EVERY, Named, Standing, Use};
 pub use version::Version;
 pub use x509::validity::date;
 pub use x509::xfcc::PeerIdentity;

@@ -1,7 +1,6 @@
 //! The credentials of a login or a node, and their renewal while a client uses them.
 
 use std::collections::BTreeSet;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,10 +55,6 @@ impl Refreshes {
         done.await;
     }
 }
-
-// Callers of 0.3 may rely on these, which parking_lot's locks do not provide.
-impl UnwindSafe for Identity {}
-impl RefUnwindSafe for Identity {}
 
 impl Identity {
     /// Reads `dir`. `endpoints` may be empty, and `timeout` limits each renewal.

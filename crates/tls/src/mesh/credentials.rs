@@ -4,7 +4,6 @@
 //! may have expired, so that a node that was off for long can start and then renew it.
 
 use std::fmt;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -67,10 +66,6 @@ pub(crate) struct Active {
     pub(crate) for_others: Arc<SingleCertAndKey>,
     expires: u64,
 }
-
-// Callers of 0.3 may rely on these, which parking_lot's locks do not provide.
-impl UnwindSafe for MeshCredentials {}
-impl RefUnwindSafe for MeshCredentials {}
 
 impl MeshCredentials {
     /// Parses `material`, without checking any dates.

@@ -84,8 +84,7 @@ impl Credentials {
     ///
     /// # Panics
     /// If a required file is not set. The caller validates the options first.
-    pub fn load(files: impl Into<TlsFiles>, purpose: PortKind) -> Result<Arc<Self>, LoadError> {
-        let files = files.into();
+    pub fn load(files: TlsFiles, purpose: PortKind) -> Result<Arc<Self>, LoadError> {
         let peer_host = match purpose {
             PortKind::Clients => None,
             PortKind::Peers(address) => Some(ServerName::IpAddress(address.into())),

@@ -102,8 +102,7 @@ impl Dialer {
     ///
     /// # Errors
     /// [`LoadError`] names the file, the cause and the remedy.
-    pub fn tls(files: impl Into<TlsFiles>) -> Result<Self, LoadError> {
-        let mut files = files.into();
+    pub fn tls(mut files: TlsFiles) -> Result<Self, LoadError> {
         let is_system = files.trusted_ca.is_none();
         let ca = files
             .trusted_ca
