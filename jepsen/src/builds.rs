@@ -137,10 +137,7 @@ impl Build {
 
     fn sha256(&self) -> &str {
         self.sha256.get_or_init(|| match std::fs::read(&self.path) {
-            Ok(bytes) => Sha256::digest(bytes)
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect(),
+            Ok(bytes) => format!("{:x}", Sha256::digest(bytes)),
             Err(error) => format!("unknown: {error}"),
         })
     }

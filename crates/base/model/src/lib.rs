@@ -1,19 +1,22 @@
 //! Types shared by the store, gossip and proxy crates: identifiers, addresses, versions and
-//! reserved key prefixes. This crate does no I/O.
+//! reserved key prefixes. It also quotes words for a shell. This crate does no I/O.
 
 mod address;
 mod certificates;
 mod egress;
 mod ids;
+mod printable;
 mod reserved;
 mod resource_name;
 mod service_range;
+pub mod shell;
 mod version;
 
 pub use address::{Host, HostPort, ParseAddressError};
 pub use certificates::{CaSource, ChallengeType};
 pub use egress::{EgressHosts, EgressRule, ParseEgressError};
 pub use ids::{ConfigRevision, MeshId, NodeId, NodeName, ParseIdError, ParseNameError};
+pub use printable::is_unprintable;
 pub use reserved::{
     ALARM_PREFIX, CONFIG_PREFIX, ENDPOINT_PREFIX, INTERNAL_PREFIX, KEY_POLICY_PREFIX,
     MODULE_PREFIX, RESERVED_PREFIX, SERVICE_KEYS_PREFIX, is_application_key,

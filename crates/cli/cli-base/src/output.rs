@@ -6,7 +6,6 @@
 pub mod age;
 pub mod escape;
 pub mod key_value;
-pub mod shell;
 pub mod table;
 mod terminal;
 mod wrap;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use cli_base::error::CommandError;
+use model::shell;
 
 use super::bad_change::BadChanges;
 use super::deployment::{Deployment, write};
@@ -70,7 +71,7 @@ Addresses and process ids: {manifest}
         web = layout.web(follower),
         tour = tour(layout, bad_changes),
         pid = deployment.pids()[leader].unwrap_or_default(),
-        bootstrap = shell_word(&layout.nodes[leader].bootstrap),
+        bootstrap = shell::path(&layout.nodes[leader].bootstrap),
         manifest = layout.manifest_path().display(),
     )
 }
@@ -81,24 +82,13 @@ pub(crate) fn write_files(layout: &Layout, bad_changes: &BadChanges) -> Result<(
     write(&layout.dir.join(TOUR_FILE), &tour(layout, bad_changes))
 }
 
-/// Quotes `path` for a shell, if it needs that.
-pub(crate) fn shell_word(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
-    if text.chars().all(is_plain) {
-        text
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
-}
-
 fn environment(layout: &Layout, indent: &str) -> String {
     let skein = std::env::current_exe().unwrap_or_else(|_| "skein".into());
     format!(
         "{indent}export SKEIN_ENDPOINTS={}\n{indent}alias skein={}\n",
         layout.endpoint_urls(),
         // The shell parses an alias again when it is used.
-        shell_word(Path::new(&shell_word(&skein)))
+        shell::word(shell::path(&skein).as_bytes())
     )
 }
 
@@ -123,9 +113,9 @@ fn tour(layout: &Layout, bad_changes: &BadChanges) -> String {
   sed 's/blue: [0-9]*, green: [0-9]*/blue: 10, green: 90/' {config} | skein apply -f - --wait
 ",
         web = layout.web(0),
-        typo = shell_word(&bad_changes.typo),
-        dead_cluster = shell_word(&bad_changes.dead_cluster),
+        typo = shell::path(&bad_changes.typo),
+        dead_cluster = shell::path(&bad_changes.dead_cluster),
         nodes = nodes.collect::<Vec<_>>().join(" "),
-        config = shell_word(&layout.config),
+        config = shell::path(&layout.config),
     )
 }

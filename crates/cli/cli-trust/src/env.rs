@@ -9,6 +9,7 @@ use cli_base::client::options::Options;
 use cli_base::client::session::block_on;
 use cli_base::error::CommandError;
 use cli_base::output::{Output, Report};
+use model::shell;
 use serde::Serialize;
 
 /// Print the environment variables that etcdctl needs
@@ -63,7 +64,7 @@ struct EnvReport(BTreeMap<&'static str, String>);
 impl Report for EnvReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         for (name, value) in &self.0 {
-            writeln!(out, "export {name}='{}'", value.replace('\'', r#"'"'"'"#))?;
+            writeln!(out, "export {name}={}", shell::word(value.as_bytes()))?;
         }
         Ok(())
     }

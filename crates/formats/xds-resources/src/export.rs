@@ -4,6 +4,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use data_encoding::HEXLOWER;
 use proxy_config::compiled::{
     Cluster, CompiledConfig, DiscoveryTarget, DnsFamily, Endpoint, EndpointLookup, EndpointSource,
     HealthCheck, HealthCheckKind, Listener, ProbeStep, Protocol, UpstreamHttp,
@@ -172,10 +173,8 @@ fn unresolved(lookup: &EndpointLookup, port: u16) -> Endpoint {
 }
 
 fn send_and_expect(steps: &[ProbeStep]) -> Value {
-    let payload = |bytes: &[u8]| {
-        let hex = String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
-        (!hex.is_empty()).then(|| json!({"text": hex}))
-    };
+    let payload =
+        |bytes: &[u8]| (!bytes.is_empty()).then(|| json!({"text": HEXLOWER.encode(bytes)}));
     let send = Vec::from_iter(steps.iter().flat_map(|step| &step.send).copied());
     let receive = Vec::from_iter(steps.iter().filter_map(|step| payload(&step.expect)));
     json!({

@@ -3,16 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// `path` as one word of a shell command.
-pub fn shell_word(path: &Path) -> String {
-    let text = path.to_string_lossy();
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "/._-".contains(it);
-    if text.chars().all(is_plain) {
-        text.into_owned()
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
-}
+use model::shell;
 
 /// The command that makes way for a new data directory. It keeps the old one, which may be the only
 /// copy of a mesh. A mount point cannot be moved, so its content goes into a hidden folder. Blocks.
@@ -31,7 +22,7 @@ pub fn move_aside_command(data_dir: &Path) -> String {
     while to == from || to.symlink_metadata().is_ok() {
         to.as_mut_os_string().push(".old");
     }
-    let (from, to) = (shell_word(&from), shell_word(&to));
+    let (from, to) = (shell::path(&from), shell::path(&to));
     if is_mount_point {
         format!("mkdir {to} && mv {from}/* {to}")
     } else {

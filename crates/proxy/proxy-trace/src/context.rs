@@ -1,5 +1,7 @@
 //! Trace and span ids, and their hexadecimal form.
 
+use data_encoding::HEXLOWER;
+
 /// The identity of a span. No id is zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SpanContext {
@@ -37,26 +39,18 @@ pub(crate) fn parse_span_id(digits: &[u8]) -> Option<u64> {
 /// A span id as 16 digits.
 pub(crate) fn span_id_hex(id: u64) -> [u8; 16] {
     let mut digits = [0; 16];
-    write_hex(&id.to_be_bytes(), &mut digits);
+    HEXLOWER.encode_mut(&id.to_be_bytes(), &mut digits);
     digits
 }
 
 /// A trace id as 32 digits.
 pub(crate) fn trace_id_hex(id: u128) -> [u8; 32] {
     let mut digits = [0; 32];
-    write_hex(&id.to_be_bytes(), &mut digits);
+    HEXLOWER.encode_mut(&id.to_be_bytes(), &mut digits);
     digits
 }
 
 /// Removes the padding of a 64-bit trace id, because Zipkin treats the two lengths as different ids.
 pub(crate) fn unpadded(trace_id: &[u8; 32]) -> &[u8] {
     trace_id.strip_prefix(&[b'0'; 16]).unwrap_or(trace_id)
-}
-
-#[inline]
-fn write_hex(bytes: &[u8], digits: &mut [u8]) {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    for (byte, pair) in bytes.iter().zip(digits.as_chunks_mut::<2>().0) {
-        *pair = [byte >> 4, byte & 0xf].map(|digit| DIGITS[usize::from(digit)]);
-    }
 }

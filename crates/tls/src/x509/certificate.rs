@@ -2,8 +2,7 @@
 //!
 //! Never verifies anything: chains and signatures are checked by rustls.
 
-use std::fmt::Write as _;
-
+use data_encoding::HEXLOWER;
 use x509_parser::asn1_rs::{Any, FromDer};
 use x509_parser::certificate::{X509Certificate, X509CertificateParser};
 use x509_parser::nom::Parser;
@@ -21,15 +20,7 @@ pub(crate) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
 
 /// The SHA-256 fingerprint of a certificate, in lower-case hexadecimal.
 pub(crate) fn fingerprint(certificate: &[u8]) -> String {
-    hex(&sha256(certificate))
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
+    HEXLOWER.encode(&sha256(certificate))
 }
 
 /// Whether a certificate predates version 3, and so cannot have extensions.

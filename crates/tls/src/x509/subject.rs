@@ -4,6 +4,7 @@
 
 use std::fmt::Write as _;
 
+use data_encoding::HEXUPPER;
 use x509_parser::asn1_rs::{Any, Class, FromDer, Oid, Tag};
 
 use crate::x509::certificate::{elements, parse};
@@ -104,11 +105,8 @@ impl<'a> Attribute<'a> {
         if let (Some((_, name)), Some(text)) = (known, self.text()) {
             return format!("{name}={}", escape(&text));
         }
-        let mut formatted = format!("{}=#", known.map_or(self.oid.as_str(), |(_, name)| name));
-        for byte in self.value {
-            let _ = write!(formatted, "{byte:02X}");
-        }
-        formatted
+        let name = known.map_or(self.oid.as_str(), |(_, name)| name);
+        format!("{name}=#{}", HEXUPPER.encode(self.value))
     }
 
     fn text(&self) -> Option<String> {

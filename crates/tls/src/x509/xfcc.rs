@@ -7,12 +7,13 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use data_encoding::HEXLOWER;
 use pem::{EncodeConfig, LineEnding, Pem};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
-use crate::x509::certificate::{fingerprint, hex, parse};
+use crate::x509::certificate::{fingerprint, parse};
 use crate::x509::subject::{distinguished_name, issuer_name};
 
 /// The characters that could end a field or the line. Header edits insert names without quotes.
@@ -62,12 +63,12 @@ impl PeerIdentity {
 
     /// The serial number in lower-case hexadecimal, without DER's sign byte.
     pub fn serial(&self) -> Option<String> {
-        Some(hex(&parse(&self.der)?.serial.to_bytes_be()))
+        Some(HEXLOWER.encode(&parse(&self.der)?.serial.to_bytes_be()))
     }
 
     /// The SHA-1 fingerprint, in lower-case hexadecimal.
     pub fn sha1_fingerprint(&self) -> String {
-        hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, &self.der).as_ref())
+        HEXLOWER.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, &self.der).as_ref())
     }
 
     /// The certificate in PEM, percent-encoded.

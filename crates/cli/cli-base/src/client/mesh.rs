@@ -3,9 +3,10 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
+use model::shell;
+
 use crate::client::identity::Identity;
 use crate::client::options::{Options, variable};
-use crate::output::shell;
 
 /// The mesh that a command addresses.
 #[derive(Debug, Clone, Default)]

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use anstyle::{AnsiColor, Style};
 use control_api::v1::Role;
+use model::shell;
 
 use super::monitor::NodeState;
 use super::page::{Page, Size, Span, span, words};
 use crate::layout::Layout;
-use crate::screen::{ENVIRONMENT_FILE, KEY_COMMANDS, TOUR_FILE, shell_word};
+use crate::screen::{ENVIRONMENT_FILE, KEY_COMMANDS, TOUR_FILE};
 use crate::visitors::RequestCounts;
 use crate::writer::WriteCounts;
 
@@ -163,7 +164,7 @@ impl View<'_> {
     }
 
     fn add_commands(&self, page: &mut Page) {
-        let file = |name| shell_word(&self.layout.dir.join(name));
+        let file = |name| shell::path(&self.layout.dir.join(name));
         let node = self.nodes.iter().position(|state| state.is_up());
         let source = format!("source {}", file(ENVIRONMENT_FILE));
         let curl = format!("curl {}", self.layout.web(node.unwrap_or(0)));

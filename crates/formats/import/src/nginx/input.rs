@@ -1,8 +1,10 @@
 //! Builds one tree from files, their includes, templates, fragments and the output of `nginx -T`.
 
 use std::collections::HashSet;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
+use glob::{MatchOptions, Pattern};
 use proxy_syntax::tree::INPUT_BYTES_MAX;
 use proxy_syntax::{Diagnostic, Location};
 
@@ -12,6 +14,14 @@ use super::syntax::{DEPTH_MAX, Directive, invalid, parse, pieces, too_deep};
 const INCLUDES_MAX: usize = 20_000;
 /// The most directives, which are counted before they are parsed.
 const DIRECTIVES_MAX: usize = 200_000;
+/// The longest part of a path that is a glob, because matching recurses for each `*`.
+const GLOB_BYTES_MAX: usize = 255;
+/// As in glob(3), which nginx uses, no wildcard matches a leading dot.
+const GLOB_OPTIONS: MatchOptions = MatchOptions {
+    case_sensitive: true,
+    require_literal_separator: true,
+    require_literal_leading_dot: true,
+};
 /// Where nginx's packages keep its config.
 const CONFIG_DIRECTORY: &str = "/etc/nginx";
 const DUMP_MARKER: &str = "# configuration file ";
@@ -230,11 +240,16 @@ impl<'a> Loader<'a> {
     ) -> Result<Vec<(String, String)>, String> {
         if is_config && !self.dumped.is_empty() {
             let pattern = self.base.join(pattern);
+            let parts = Vec::from_iter(pattern.iter().map(|part| (part, glob(part))));
             let is_match = |name: &Path| {
-                name.iter().count() == pattern.iter().count()
-                    && pattern.iter().zip(name).all(|(pattern, name)| {
-                        glob(pattern.as_encoded_bytes(), name.as_encoded_bytes())
-                    })
+                name.iter().count() == parts.len()
+                    && parts
+                        .iter()
+                        .zip(name)
+                        .all(|((part, glob), name)| match glob {
+                            Some(glob) => glob.matches_path_with(Path::new(name), GLOB_OPTIONS),
+                            None => *part == name,
+                        })
             };
             let files = self.dumped.iter().filter(|it| is_match(Path::new(it.0)));
             let mut files = Vec::from_iter(files.map(|it| (it.0.to_owned(), it.1.to_owned())));
@@ -246,17 +261,17 @@ impl<'a> Loader<'a> {
         };
         let pattern = Path::new(pattern);
         let relative = pattern.strip_prefix(CONFIG_DIRECTORY).unwrap_or(pattern);
-        let mut candidates = vec![self.base.join(relative)];
+        let mut candidates = vec![(self.base.as_path(), relative)];
         if ["conf.d", "sites-enabled", "sites-available"]
             .iter()
             .any(|it| self.base.ends_with(it))
         {
-            candidates.push(self.base.with_file_name(relative));
+            candidates.extend(self.base.parent().map(|parent| (parent, relative)));
         }
-        candidates.push(Path::new(CONFIG_DIRECTORY).join(pattern));
+        candidates.push((Path::new(CONFIG_DIRECTORY), pattern));
         let (mut files, mut bytes) = (Vec::new(), 0);
-        for candidate in candidates {
-            for path in matching_paths(&candidate, system)? {
+        for (directory, pattern) in candidates {
+            for path in matching_paths(directory, pattern, system)? {
                 // The caller refuses what exceeds the limit.
                 if bytes <= INPUT_BYTES_MAX
                     && let Some(text) = system.read(&path)?
@@ -333,46 +348,123 @@ fn split_dump(text: &str) -> Vec<(&str, &str)> {
     files
 }
 
+/// Whether `pattern` has wildcards, and all of them are supported.
 pub(super) fn is_glob(pattern: &str) -> bool {
-    pattern.contains(['*', '?']) && !pattern.contains('[')
+    let parts = Path::new(pattern).iter();
+    let mut wild = parts
+        .filter(|part| has_wildcard(&part.to_string_lossy()))
+        .peekable();
+    wild.peek().is_some() && wild.all(|part| glob(part).is_some())
 }
 
-fn matching_paths(pattern: &Path, system: &dyn FileSystem) -> Result<Vec<PathBuf>, String> {
-    let mut paths = vec![PathBuf::new()];
+fn has_wildcard(text: &str) -> bool {
+    text.contains(['*', '?', '['])
+}
+
+/// The pattern for one part of a path; `None` if that part is a plain name.
+///
+/// The library would misread `[^a]` and `[[:alpha:]]`. They count as plain names, so that the
+/// include is reported as missing instead of selecting other files than nginx.
+fn glob(part: &OsStr) -> Option<Pattern> {
+    let text = part.to_str().filter(|text| has_wildcard(text))?;
+    if text.len() > GLOB_BYTES_MAX || text.contains("[^") || text.contains("[:") {
+        return None;
+    }
+    // For nginx, `**` is the same as `*`.
+    let mut characters = Vec::from_iter(text.chars());
+    characters.dedup_by(|next, previous| [*next, *previous] == ['*'; 2]);
+    Pattern::new(&String::from_iter(characters)).ok()
+}
+
+/// The paths that `pattern` selects from `directory`, in the order in which nginx includes them.
+fn matching_paths(
+    directory: &Path,
+    pattern: &Path,
+    system: &dyn FileSystem,
+) -> Result<Vec<PathBuf>, String> {
+    let mut paths = vec![directory.to_owned()];
     for part in pattern {
+        let Some(glob) = glob(part) else {
+            paths.iter_mut().for_each(|path| path.push(part));
+            continue;
+        };
         let mut longer = Vec::new();
         for path in paths {
-            if !is_glob(&part.to_string_lossy()) {
-                longer.push(path.join(part));
-                continue;
-            }
             let mut names = system.list(&Path::new(".").join(&path))?;
-            names.retain(|it| !it.starts_with('.') && glob(part.as_encoded_bytes(), it.as_bytes()));
-            names.sort();
-            longer.extend(names.iter().map(|it| path.join(it)));
+            names.retain(|name| glob.matches_with(name, GLOB_OPTIONS));
+            longer.extend(names.iter().map(|name| path.join(name)));
             if longer.len() > INCLUDES_MAX {
                 return Err(format!("more than {INCLUDES_MAX} files match"));
             }
         }
         paths = longer;
     }
+    // Like glob(3), this compares whole paths, so `a-b/x` precedes `a/x`.
+    paths.sort_by(|left, right| left.as_os_str().cmp(right.as_os_str()));
     Ok(paths)
 }
 
-/// Matches `*` and `?`. Only the latest `*` ever needs to be retried.
-fn glob(mut pattern: &[u8], mut name: &[u8]) -> bool {
-    let mut retry: Option<(&[u8], &[u8])> = None;
-    loop {
-        match (pattern, name, retry) {
-            ([], [], _) => return true,
-            ([b'*', rest @ ..], ..) => (pattern, retry) = (rest, Some((rest, name))),
-            ([wanted, rest @ ..], [byte, tail @ ..], _) if wanted == byte || *wanted == b'?' => {
-                (pattern, name) = (rest, tail)
-            }
-            (.., Some((rest, [_, tail @ ..]))) => {
-                (pattern, name, retry) = (rest, tail, Some((rest, tail)))
-            }
-            _ => return false,
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILES: [&str; 6] = [
+        "/n[1]/b/x.conf",
+        "/n[1]/a/x.conf",
+        "/n[1]/a/1.conf",
+        "/n[1]/a/.x.conf",
+        "/n[1]/a-b/x.conf",
+        "/n[1]/.c/x.conf",
+    ];
+
+    struct Files;
+
+    impl FileSystem for Files {
+        fn read(&self, path: &Path) -> Result<Option<String>, String> {
+            let exists = FILES.map(Path::new).contains(&path);
+            Ok(exists.then(String::new))
+        }
+
+        fn list(&self, directory: &Path) -> Result<Vec<String>, String> {
+            let name = |file| Path::new(file).strip_prefix(directory).ok()?.iter().next();
+            let mut names = Vec::from_iter(FILES.into_iter().filter_map(name));
+            names.dedup();
+            Ok(names
+                .iter()
+                .map(|name| name.display().to_string())
+                .collect())
+        }
+    }
+
+    #[test]
+    fn a_glob_selects_the_same_files_in_the_same_order_as_nginx() {
+        let directory = Path::new("/n[1]");
+        for (pattern, expected) in [
+            ("*/x.conf", "a-b/x.conf a/x.conf b/x.conf"),
+            ("**/?.conf", "a-b/x.conf a/1.conf a/x.conf b/x.conf"),
+            ("a/**.conf", "a/1.conf a/x.conf"),
+            ("a/.*", "a/.x.conf"),
+            ("a/?x.conf", ""),
+            ("a/[0-9]*", "a/1.conf"),
+            ("a/[!0-9]*", "a/x.conf"),
+        ] {
+            assert!(is_glob(pattern), "{pattern}");
+            let paths = matching_paths(directory, Path::new(pattern), &Files).unwrap();
+            let expected = expected.split_whitespace().map(|name| directory.join(name));
+            assert_eq!(paths, Vec::from_iter(expected), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn a_pattern_that_would_be_misread_is_a_plain_name() {
+        for pattern in [
+            "a/x.conf",
+            "*/[^0-9]*",
+            "[[:digit:]]*",
+            "[a*",
+            &"*a".repeat(200),
+        ] {
+            assert!(!is_glob(pattern), "{pattern}");
         }
     }
 }

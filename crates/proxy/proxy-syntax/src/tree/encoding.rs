@@ -5,6 +5,8 @@
 
 use std::borrow::Cow;
 
+use encoding_rs::{Encoding, UTF_8};
+
 use super::{INPUT_BYTES_MAX, Position, SyntaxError};
 
 /// Refuses an input of `length` bytes if that is too large. The message gives no size, because a
@@ -20,9 +22,10 @@ pub(crate) fn check_size(length: usize) -> Result<(), SyntaxError> {
 
 pub(crate) fn decode_bytes(bytes: &[u8]) -> Result<Cow<'_, str>, SyntaxError> {
     check_size(bytes.len())?;
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => Cow::Owned(decode_utf16(rest, u16::from_le_bytes)?),
-        [0xfe, 0xff, rest @ ..] => Cow::Owned(decode_utf16(rest, u16::from_be_bytes)?),
+    let text = match Encoding::for_bom(bytes) {
+        Some((encoding, mark_length)) if encoding != UTF_8 => encoding
+            .decode_without_bom_handling_and_without_replacement(&bytes[mark_length..])
+            .ok_or_else(unknown_encoding)?,
         _ => Cow::Borrowed(decode_utf8(bytes)?),
     };
     // UTF-32, and UTF-16 without a byte order mark, have a NUL in their first character.
@@ -47,13 +50,6 @@ fn decode_utf8(bytes: &[u8]) -> Result<&str, SyntaxError> {
         );
         SyntaxError::new(text, position)
     })
-}
-
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, SyntaxError> {
-    let (pairs, invalid) = bytes.as_chunks::<2>();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    let text = text.ok().filter(|_| invalid.is_empty());
-    text.ok_or_else(unknown_encoding)
 }
 
 fn unknown_encoding() -> SyntaxError {

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Format, Output, Report, age};
+use data_encoding::HEXLOWER;
 use mesh_identity::{IdentityId, RecoveryKey};
 use model::{MeshId, NodeId};
 use node_trust::identity::restore::{RestoreOptions, RestoredServer, has_builtin_ca};
@@ -110,7 +111,7 @@ impl SnapshotReport {
             leases: image.lease_count(),
             bytes,
             hash: outline.hash(),
-            sha256: sha256.iter().map(|byte| format!("{byte:02x}")).collect(),
+            sha256: HEXLOWER.encode(&sha256),
             written_by,
             cluster_version: agreed.map(|agreed| agreed.version.to_string()),
             taken_unix: age::unix_seconds(taken),

@@ -7,8 +7,8 @@ use cli_base::client::identity::DEFAULT_DATA_DIR;
 use cli_base::error::CommandError;
 use cli_base::output::Report;
 use mesh_identity::CredentialsDir;
+use model::shell;
 use node_base::options::NodeOptions;
-use node_base::remedy::shell_word;
 use serde::Serialize;
 
 use crate::node::machine;
@@ -64,7 +64,7 @@ impl Report for InitReport {
                 "If the other machines cannot reach {address}, restart with --advertise ADDRESS, which is remembered."
             )?;
         }
-        let flag = format!(" --data-dir {}", shell_word(Path::new(&self.data_dir)));
+        let flag = shell::flag("data-dir", self.data_dir.as_bytes());
         if let Some(token) = &self.token {
             let flag = if self.data_dir == DEFAULT_DATA_DIR {
                 ""

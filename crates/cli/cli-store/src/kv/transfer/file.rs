@@ -97,21 +97,13 @@ pub(super) fn footer(skipped_leased: usize) -> String {
 
 /// Reads either format.
 pub(crate) fn parse(bytes: &[u8]) -> Result<Contents, String> {
-    match bytes {
-        // Windows PowerShell redirects output as UTF-16.
-        [0xff, 0xfe, rest @ ..] => parse_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => parse_utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => parse_utf8(rest),
+    // A byte order mark selects the encoding. Windows PowerShell redirects output as UTF-16.
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if is_malformed {
+        let encoding = encoding.name();
+        return Err(format!("it is not valid {encoding} text; export it again"));
     }
-}
-
-fn parse_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Contents, String> {
-    let units = bytes.as_chunks().0.iter().copied().map(unit);
-    let text: Result<String, _> = char::decode_utf16(units).collect();
-    parse_utf8(
-        text.map_err(|error| format!("invalid UTF-16: {error}"))?
-            .as_bytes(),
-    )
+    parse_utf8(text.as_bytes())
 }
 
 fn parse_utf8(bytes: &[u8]) -> Result<Contents, String> {
@@ -193,6 +185,18 @@ mod tests {
             vec(any::<u8>(), 0..8).prop_map(Bytes::from),
             vec(any::<char>(), 0..8).prop_map(|it| Bytes::from(String::from_iter(it))),
         ]
+    }
+
+    #[test]
+    fn undecodable_text_is_refused_with_its_encoding() {
+        for (bytes, encoding) in [
+            (&b"[\"caf\xe9\"]"[..], "UTF-8"),
+            (b"\xff\xfe[\0]\0\n", "UTF-16LE"),
+            (b"\xfe\xff\xd8\0\0[", "UTF-16BE"),
+        ] {
+            let expected = format!("it is not valid {encoding} text; export it again");
+            assert_eq!(parse(bytes).err(), Some(expected));
+        }
     }
 
     proptest! {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use data_encoding::HEXLOWER;
 use proxy_config::{HealthCheckPath, normalize_host, parse_documents};
 use serde_json::{Value, json};
 
@@ -121,10 +122,7 @@ fn steps(tcp: Field<'_>) -> Option<Vec<Value>> {
 fn step(action: &str, payload: Field<'_>) -> Option<Value> {
     let hex = match payload.text_of("text") {
         Some(hex) => hex.to_owned(),
-        None => {
-            let bytes = STANDARD.decode(payload.text_of("binary")?).ok()?;
-            String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")))
-        }
+        None => HEXLOWER.encode(&STANDARD.decode(payload.text_of("binary")?).ok()?),
     };
     Some(json!({ format!("{action}_hex"): hex }))
 }

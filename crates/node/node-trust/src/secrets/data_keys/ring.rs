@@ -12,6 +12,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{AeadInPlace, Key, KeyInit, XChaCha20Poly1305, XNonce};
+use data_encoding::HEXLOWER;
 use proxy_config::PrivateKey;
 use proxy_config::compiled::ResourceName;
 use sha2::{Digest, Sha384};
@@ -89,7 +90,7 @@ impl DataKey {
         Self {
             created_ms,
             bytes,
-            id: tag[..8].iter().map(|byte| format!("{byte:02x}")).collect(),
+            id: HEXLOWER.encode(&tag[..8]),
             cipher,
         }
     }

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use data_encoding::HEXLOWER;
 use model::MODULE_PREFIX;
 
 use crate::value::name::Name;
@@ -30,7 +31,7 @@ impl ModuleDigest {
 
 impl From<[u8; 32]> for ModuleDigest {
     fn from(bytes: [u8; 32]) -> Self {
-        Self(bytes.map(|byte| format!("{byte:02x}")).concat().into())
+        Self(HEXLOWER.encode(&bytes).into())
     }
 }
 

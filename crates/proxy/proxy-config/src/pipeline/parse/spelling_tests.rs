@@ -319,7 +319,10 @@ fn byte_order_marks_and_utf16_are_read_and_other_encodings_named() {
         assert_eq!(read(&decode_text("in", bytes).unwrap()), read(CLUSTER));
     }
     let error = |bytes: &[u8]| lines(decode_text("in", bytes).unwrap_err());
-    assert!(error(&little[2..]).contains("unknown encoding"));
+    let lone_surrogate = [&big[..], b"\xd8\0"].concat();
+    for bytes in [&little[2..], &little[..little.len() - 1], &lone_surrogate] {
+        assert!(error(bytes).contains("unknown encoding"));
+    }
     assert_eq!(
         error(b"kind: Cluster\n# caf\xe9\n"),
         "in: the byte 0xe9 is not UTF-8 text; save the file as UTF-8 (in:2:6)"
