@@ -1,7 +1,6 @@
 //! The instructions shown when the demo is ready. Every command in them can be pasted into a shell.
 
 use std::fmt::Write;
-use std::path::Path;
 use std::time::Duration;
 
 use cli_base::error::CommandError;

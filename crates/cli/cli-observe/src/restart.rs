@@ -14,7 +14,7 @@ use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::{Output, Report};
 use control_api::report::RestartRequest;
 use control_api::report::holders_client::HoldersClient;
-use mesh_report::view::{Instances, SettingsRow, ViewName};
+use mesh_report::view::{SettingsRow, ViewName};
 use serde::Serialize;
 use store_client::CallChannel;
 

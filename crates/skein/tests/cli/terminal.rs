@@ -43,14 +43,15 @@ fn tricky_node() -> FakeNode {
         (format!("k/{TRICKY}"), TRICKY.to_owned()),
         ("/skein/config/default/Cluster/api".to_owned(), resource),
     ];
-    FakeNode::start(Script {
+    let script = Script {
         statuses: [status(vec![described])].into(),
-        apply: Some(Err(Status::permission_denied(TRICKY))),
         explain: explanation.to_string().into(),
         graph: graph.to_string().into(),
         keys: keys.map(|(key, value)| (key.into(), value.into())).into(),
         ..Script::default()
-    })
+    };
+    let refusing = ChangeScript::refusing(Status::permission_denied(TRICKY));
+    FakeNode::start_with_changes(script, refusing)
 }
 
 #[test]

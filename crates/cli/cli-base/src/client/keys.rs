@@ -62,6 +62,13 @@ pub async fn commit(
     message: &str,
 ) -> Result<AnnotatedCommitResponse, CommandError> {
     let call = |channel| async move {
+        if message.is_empty() {
+            let response = client(channel).commit(request.clone()).await?;
+            return Ok(AnnotatedCommitResponse {
+                revision: response.into_inner().revision,
+                ..Default::default()
+            });
+        }
         let annotated = AnnotatedCommit {
             commit: Some(request.clone()),
             message: message.to_owned(),

@@ -119,7 +119,7 @@ impl Progress {
 /// An instance keeps its health from the previous probe, so the new one must have passed too.
 fn judge_probes(service: &ServiceInstances) -> Verdict {
     let mut verdict = Verdict::Done;
-    // This is all that is known about the instances of a 0.3 node.
+    // This is all that is known about an instance whose node has not reported its probes.
     if let Some(it) = service
         .instances
         .iter()
@@ -145,8 +145,6 @@ fn judge_probes(service: &ServiceInstances) -> Verdict {
 fn state(row: &SettingsRow) -> SettingsState {
     match row.report.state {
         _ if row.report.offered != row.report.wanted => SettingsState::Waiting,
-        // A server of 0.3 does not derive this.
-        SettingsState::Current if !row.report.is_healthy => SettingsState::Unhealthy,
         state => state,
     }
 }

@@ -41,7 +41,6 @@ pub(super) fn refusal(impact: &Impact) -> String {
     } else if impact.fails_other_namespaces || impact.opens_other_namespaces {
         "ask a user who may to pass --accept-impact".to_owned()
     } else {
-        // The rows of a 0.3 server have no ids.
         "add --accept-impact".to_owned()
     };
     format!("the change would {harm}; nothing was changed; if that is intended, {remedy}")

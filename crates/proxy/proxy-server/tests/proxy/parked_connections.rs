@@ -18,7 +18,6 @@ async fn a_connection_is_parked_between_requests_until_a_drain() {
         assert_eq!(client.response().await.text(), "hi");
         proxy.wait_for_metric(PARKED, "edge", 1.0).await;
     }
-    assert_eq!(proxy.metric("http_downstream_cx_parked", "edge"), 1.0);
     // A partial request unparks the connection.
     client.send(&GET[..7]).await;
     proxy.wait_for_metric(PARKED, "edge", 0.0).await;

@@ -229,7 +229,6 @@ async fn reloads_changed_files_and_rejects_invalid_ones() {
     proxy
         .wait_for_metric("listener_ssl_load_failed", "", 1.0)
         .await;
-    assert_eq!(proxy.metric("listener_ssl_load_failed", ""), 1.0);
     let client = connect(ca.client(None), edge, "a.example").await;
     assert_eq!(presented_certificate(&client), new);
     // The existing connection is unaffected.

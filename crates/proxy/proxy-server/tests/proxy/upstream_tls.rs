@@ -195,7 +195,6 @@ async fn uses_files_as_soon_as_they_appear() {
     proxy
         .wait_for_metric("cluster_ssl_load_failed", "", 1.0)
         .await;
-    assert_eq!(proxy.metric("cluster_ssl_load_failed", ""), 1.0);
     let errors = proxy.server.cluster_errors();
     let error = errors.borrow()[0].clone();
     assert_eq!(&*error.name.name, "web");

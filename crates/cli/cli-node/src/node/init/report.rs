@@ -1,7 +1,6 @@
 //! What `skein init` prints: the mesh, its address, and the commands to run next.
 
 use std::io::{self, Write};
-use std::path::Path;
 
 use cli_base::client::identity::DEFAULT_DATA_DIR;
 use cli_base::error::CommandError;

@@ -77,7 +77,6 @@ struct HistoryReport {
     changes: Vec<ChangeReport>,
     more: bool,
     oldest_revision: i64,
-    /// `None` from a 0.5 server.
     restorable_revision: Option<i64>,
     #[serde(skip)]
     is_prefix: bool,

@@ -90,7 +90,7 @@ impl DataKey {
         Self {
             created_ms,
             bytes,
-            id: HEXLOWER.encode(&tag[..8]),
+            id: HEXLOWER.encode(&tag[..8]).into(),
             cipher,
         }
     }
