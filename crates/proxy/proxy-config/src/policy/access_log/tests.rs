@@ -219,6 +219,12 @@ fn the_guide_lists_every_operator_and_field() {
     }
 }
 
+#[test]
+fn a_format_may_name_tries_although_the_standard_line_omits_it() {
+    let field: StandardField = "tries".parse().unwrap();
+    assert!(StandardField::in_standard_line().all(|standard| standard != field));
+}
+
 proptest! {
     #[test]
     fn any_format_is_rejected_or_survives_a_round_trip(
