@@ -25,6 +25,7 @@ from harness.hosts import Host
 from harness.machines import Machine
 from harness.nodes import Node
 from harness.sandbox import Sandbox, sandbox
+from migration import DOWNLOAD_SECONDS, Migration, without_migration
 from shop import HERE, SITE, Shop, check_policy, web_calls_api
 
 # By then the certificates of the nodes, the login, the services and `tls: internal` have expired.
@@ -156,20 +157,23 @@ def set_clock(box: Sandbox, hosts: list[Host], now: int) -> None:
 
 
 def check_store(host: Host, recorded: Any) -> None:
-    check_same(host.name, read(host, STORE), recorded["store"])
+    check_same(host.name, without_migration(read(host, STORE)), recorded["store"])
     past = host.skein("get", "stock/gone", f"--rev={recorded['revision']}", CLERK)
     check_equal("a past value, read with a password", past.strip(), "sold")
     check("permission denied" in host.attempt("skein", "get", "last", CLERK).stderr, "the role does not limit its user")
 
 
-def check_mesh(shop: Shop, recorded: Any) -> None:
+def check_mesh(shop: Shop, recorded: Any, migration: Migration) -> None:
     mesh, agent = shop.mesh, shop.mesh.agents[0]
     agent.start("node")
     eventually("the agent serves before any server runs", lambda: visit(shop, agent, "/edition") == "second")
+    migration.check_listeners([agent], "without a server")
+    download = migration.start_download(agent)
     for server in mesh.servers:
         server.start("node")
     mesh.wait_until_ready().wait_until_synced()
     until("the login works", lambda: shop.skein("get", "last"))
+    migration.wait_for_commit(shop.laptop)
     check_same("the mesh", read(shop.laptop, MESH), recorded["mesh"])
     check_store(shop.laptop, recorded)
     for server in mesh.servers:
@@ -180,8 +184,12 @@ def check_mesh(shop: Shop, recorded: Any) -> None:
         check(not is_repaired, f"{server.name} discarded some of its files")
     passed("the login reads the same keys, history, users, config and identities")
     check_traffic(shop)
-    until("the metrics are back", lambda: not check_equal("missing", set(recorded["metrics"]) - metrics(shop), set()))
-    passed(f"the nodes export the same {len(recorded['metrics'])} metrics")
+    removed = (HERE / "removed.txt").read_text().split()
+    expected = {it for it in recorded["metrics"] if it.split()[0] not in removed}
+    until("the metrics are back", lambda: not check_equal("missing", expected - metrics(shop), set()))
+    passed(f"the nodes export the same {len(expected)} metrics")
+    migration.check_listeners(mesh.nodes, "after the upgrade")
+    confirm(download.result() == (200, "." * DOWNLOAD_SECONDS), "a slow download completes")
 
 
 def check_changes(shop: Shop) -> None:
@@ -215,12 +223,17 @@ def reopen(box: Sandbox, archive: Path) -> None:
     shop = Shop(box)
     spare = Node(Machine(shop.bridge, 4), "--workers=1")
     set_clock(box, [shop.laptop, spare.host, *(it.host for it in shop.mesh.nodes)], recorded["time"] + AGE_SECONDS)
-    check_mesh(shop, recorded)
+    migration = Migration(shop, archive.parent.name)
+    check_mesh(shop, recorded, migration)
     check_changes(shop)
+    migration.check_listeners(shop.mesh.nodes, "after a rollback")
+    migration.check_new_files()
     if archive.parent.name == TEAMS_RELEASE:
         teams_guide.follow(shop)
     check_token(shop)
     check_backup(shop, spare, recorded)
+    migration.wait_for_commit(spare.host)
+    migration.check_listeners([spare], "after a restore")
 
 
 def main() -> None:

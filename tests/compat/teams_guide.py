@@ -27,7 +27,7 @@ GRANTED = f"""
 def follow(shop: Shop) -> None:
     node = shop.mesh.server()
     examples = {"10.0.0.1:2379": node.address("client"), "10.0.9.1:8080": shop.pages.address, "8443": PORT}
-    blocks = code_blocks("operate/teams.md", examples) + code_blocks("operate/upgrade.md", {})
+    blocks = code_blocks("operate/teams.md", examples)
     home = shop.laptop.home / "team"
     home.mkdir()
     team = Host("team", home, shop.laptop.environment | {"PASSWORD": "ann-password"})
@@ -52,7 +52,6 @@ def follow(shop: Shop) -> None:
         targets = [("team.example", "/"), ("team.example", "/pay"), ("team.example", "/local"), (SITE, "/edition")]
         return [request(f"http://{node.ip}:{PORT}{path}", host=host).status for host, path in targets]
 
-    apply(block("edition: v0.5"))
     apply("{kind: RolloutPolicy, stages: [{count: 1}], bake: 1s, min_requests: 0}")
     administer("skein role add shop")
     apply(block("- name: shop"))

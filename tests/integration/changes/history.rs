@@ -266,16 +266,15 @@ fn a_user_needs_no_new_permission_and_a_full_store_can_be_rolled_back() {
 }
 
 #[test]
-fn a_wide_delete_is_refused_or_in_the_old_edition_names_its_undo() {
+fn a_wide_delete_is_refused_and_one_of_the_reserved_keys_names_its_undo() {
     let mesh = Mesh::start(1);
     let clear = || mesh.skein(&["del", "/", "--prefix"]);
     assert_eq!(clear().ok().stderr, "");
     mesh.apply(&cluster("a", 1));
     assert_fails(clear(), "also covers the proxy's config");
-    mesh.apply("{kind: Defaults, edition: v0.2}");
     let before = stored_config(&mesh);
-    let warning = clear().ok().stderr;
-    assert!(warning.contains("`skein config rollback 2`"), "{warning}");
-    mesh.skein(&["config", "rollback", "2"]).ok();
+    let warning = mesh.skein(&["del", "/skein/", "--prefix"]).ok().stderr;
+    assert!(warning.contains("`skein config rollback 1`"), "{warning}");
+    mesh.skein(&["config", "rollback", "1"]).ok();
     assert_eq!(stored_config(&mesh), before);
 }

@@ -89,15 +89,12 @@ fn a_lost_protection_is_staged_only_once_its_row_is_accepted() {
 }
 
 #[test]
-fn a_plain_change_and_an_older_edition_only_warn_and_a_rollback_is_not_refused() {
+fn a_plain_change_only_warns_and_a_rollback_is_not_refused() {
     let mesh = Mesh::start(1);
     let (open, closed) = (host("shop", "", ""), host("shop", OFFICE_ONLY, ""));
-    let config = |edition: &str, host: &str| {
-        let defaults = format!("{{kind: Defaults, edition: {edition}, traffic_sample: false}}");
-        [LISTENER, &defaults, host].join("\n---\n")
-    };
-    mesh.apply(&config("v0.4", &closed));
-    mesh.try_apply(&config("v0.3", &open), &STAGE).exits(1);
+    let defaults = "{kind: Defaults, traffic_sample: false}";
+    mesh.apply(&[LISTENER, defaults, &closed].join("\n---\n"));
+    mesh.try_apply(&open, &STAGE).exits(1);
     mesh.try_apply(&open, &["--dry-run", "--rollout", "--accept-impact"])
         .ok();
     let warned = mesh.apply(&open).stderr;
@@ -107,14 +104,6 @@ fn a_plain_change_and_an_older_edition_only_warn_and_a_rollback_is_not_refused()
     );
     mesh.apply(&closed);
     mesh.skein(&["config", "rollback", "--yes"]).ok();
-
-    mesh.apply(&config("v0.3", &closed));
-    mesh.try_apply(&config("v0.4", &open), &STAGE).exits(1);
-    let warned = mesh.try_apply(&open, &STAGE).ok().stderr;
-    assert!(
-        warned.contains("warning: the change opens access"),
-        "{warned}"
-    );
 }
 
 #[test]

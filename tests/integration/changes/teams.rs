@@ -223,13 +223,10 @@ fn a_team_uses_nothing_outside_its_namespace_without_consent() {
             .contains("pay/psp is not shared")
     };
 
-    // An upgraded mesh refuses nothing, and an administrator needs no consent.
-    mesh.apply(&format!(
-        "[{LISTENER}, {{{cluster}}}, {{kind: Defaults, edition: v0.4}}]"
-    ));
-    blog.apply(&route("pay/psp"), "--wait").ok();
+    // An administrator needs no consent.
+    mesh.apply(&format!("[{LISTENER}, {{{cluster}}}]"));
+    mesh.apply(&route("pay/psp"));
     assert!(is_listed());
-    mesh.apply("{kind: Defaults, edition: v0.5}");
     blog.deploy("own", "").ok();
     assert_reports(blog.run("config rollback"), 3, "not shared");
     assert_reports(blog.apply(&route("pay/psp"), "--dry-run"), 3, "not shared");
@@ -263,20 +260,20 @@ fn a_team_uses_nothing_outside_its_namespace_without_consent() {
 }
 
 #[test]
-fn no_way_of_writing_drops_the_edition_or_a_restriction_without_naming_it() {
+fn no_way_of_writing_opens_ipv6_or_drops_a_restriction_without_naming_it() {
     const KEY: &str = "/skein/config/default/Defaults/default";
     let mesh = Mesh::start(1);
     let run = |line: &str| mesh.skein(&words(line));
     let stored = || run(&format!("get {KEY}")).ok().stdout;
-    let granted = "{kind: Defaults, edition: v0.4, namespaces: [{name: shop, ports: [81]}]}";
+    let granted = "{kind: Defaults, bind_ipv6: false, namespaces: [{name: shop, ports: [81]}]}";
     let partial = "{kind: Defaults, trusted_hops: 0}";
-    let assert_kept = |edition: &str| {
+    let assert_kept = |is_ipv4_only: bool| {
         let stored = stored();
         assert!(
             stored.contains(r#""namespaces":[{"name":"shop"}]"#),
             "{stored}"
         );
-        assert_eq!(stored.contains("v0.4"), edition == "v0.4", "{stored}");
+        assert_eq!(stored.contains("bind_ipv6"), is_ipv4_only, "{stored}");
     };
     mesh.apply(LISTENER);
 
@@ -295,7 +292,7 @@ fn no_way_of_writing_drops_the_edition_or_a_restriction_without_naming_it() {
     for remove in removals {
         mesh.try_apply(granted, &["--owner=git"]).ok();
         remove().ok();
-        assert_kept("v0.4");
+        assert_kept(true);
         let versions = || run("config history -o json").ok().json()["total"].take();
         let before = versions();
         remove().ok();
@@ -303,12 +300,13 @@ fn no_way_of_writing_drops_the_edition_or_a_restriction_without_naming_it() {
     }
     assert_reports(run(&format!("del {KEY}")), 3, "lift the restrictions");
     run("config rollback 1").ok();
-    assert_kept("the first");
+    assert_kept(false);
+    mesh.apply(granted);
 
-    let lifted = "{kind: Defaults, edition: v0.4, namespaces: [{name: shop, restricted: false}]}";
+    let lifted = "{kind: Defaults, bind_ipv6: true, namespaces: [{name: shop, restricted: false}]}";
     let refused = mesh.try_apply(lifted, &["--rollout"]).exits(1);
     let report = refused.stdout + &refused.stderr;
-    for text in ["no longer restricted", "from v0.5 to v0.4"] {
+    for text in ["no longer restricted", "IPv6"] {
         assert!(report.contains(text), "{report}");
     }
     mesh.apply(lifted);
@@ -408,12 +406,4 @@ fn no_listener_takes_a_nodes_port_and_a_busy_port_fails_only_its_writer() {
     let blocked = listener(&busy.local_addr().unwrap().to_string());
     assert_reports(mesh.try_apply(&blocked, &["--wait"]), 1, "is in use");
     blog.deploy("unrelated", "--wait").ok();
-
-    // Before edition v0.5, only the node refuses it.
-    mesh.try_apply("{kind: Defaults, edition: v0.4}", &[]).ok();
-    assert_reports(
-        mesh.try_apply(&listener(client), &["--wait"]),
-        1,
-        "own ports",
-    );
 }

@@ -14,8 +14,8 @@ use crate::harness::{
 };
 
 const PLUGIN: &str = "../../config-examples/plugins/showcase/showcase.wasm";
-/// Gets a 400 before edition v0.5.
-const NEEDS_EDITION: &str = "/100%";
+/// Gets a 400 on an agent that takes its config for an older release's.
+const LENIENT_URL: &str = "/100%";
 const RECEIVED: &str = "skein_agent_entries_received_total";
 
 /// Routes everything on port 8080 through a plugin to the service `name`.
@@ -69,7 +69,7 @@ fn an_agent_follows_any_server_and_restarts_without_them() {
     });
     mesh.skein(&["plugin", "add", "tour", PLUGIN]).ok();
     mesh.apply(&site("blue"));
-    assert!(serves(&mesh.nodes[agent], NEEDS_EDITION, "blue"));
+    assert!(serves(&mesh.nodes[agent], LENIENT_URL, "blue"));
     assert!(serves(&mesh.nodes[agent], "/teapot", "teapot"));
     assert_eq!(mesh.nodes[0].status_of("n4").unwrap()["role"], "agent");
     for port in [2379, 2380] {
@@ -104,7 +104,7 @@ fn an_agent_follows_any_server_and_restarts_without_them() {
             page.status == 200 && page.body.contains("no config from any server")
         })
     });
-    assert!(serves(&mesh.nodes[agent], NEEDS_EDITION, "green"));
+    assert!(serves(&mesh.nodes[agent], LENIENT_URL, "green"));
     assert!(serves(&mesh.nodes[agent], "/teapot", "teapot"));
 
     others.iter().for_each(|index| mesh.nodes[*index].start());

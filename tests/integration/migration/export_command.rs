@@ -42,14 +42,9 @@ fn the_mesh_and_its_files_give_the_same_export() {
 }
 
 #[test]
-fn forwarded_headers_are_removed_only_with_a_named_edition() {
-    let unnamed = export(SHOP, &[]).ok();
-    assert!(
-        !unnamed.stdout.contains("early_header_mutation")
-            && unnamed.stderr.contains("set `edition`")
-    );
-    let named = export(&format!("{SHOP}---\nkind: Defaults\nedition: v0.3\n"), &[]).ok();
-    assert!(named.stdout.contains("early_header_mutation") && !named.stderr.contains("edition"));
+fn forwarded_headers_are_removed_by_default() {
+    let exported = export(SHOP, &[]).ok();
+    assert!(exported.stdout.contains("early_header_mutation"));
 }
 
 #[test]

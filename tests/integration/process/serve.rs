@@ -206,36 +206,23 @@ fn a_site_starts_however_often_it_was_killed() {
 }
 
 #[test]
-fn an_older_directory_gets_edition_v0_5_unless_the_user_names_one() {
+fn a_restart_keeps_the_users_edits_and_defaults() {
     let project = Project::new();
     let app = project.address(3000).to_string();
     let stored = |what: &str| project.run(&format!("config get {what}")).ok().stdout;
     let site = project.serve(&app, 8080);
     project.run("config get defaults default").exits(4);
-    project.apply("kind: Defaults\nedition: v0.4\n", "--wait");
-    stop(site);
-
-    let site = project.serve(&app, 8080);
-    assert!(stored("defaults default").contains("v0.4"));
     let host = stored("virtualhost serve");
-    assert!(host.contains("websocket"));
     project.apply(&host.replace('*', "edited.test"), "--wait");
-    project
-        .run("del /skein/config/default/Defaults/default")
-        .ok();
     project.apply("kind: Defaults\nroute_timeout: 7s\n", "--wait");
     project.apply("kind: RolloutPolicy\nstage_by_default: true\n", "--wait");
     stop(site);
 
     let record_of_0_4 = r#"{"is_standalone":true,"files_root":null}"#;
-    fs::write(
-        project.dir.path().join("skein-data/serve.json"),
-        record_of_0_4,
-    )
-    .unwrap();
+    let record = project.dir.path().join("skein-data/serve.json");
+    fs::write(record, record_of_0_4).unwrap();
     let _site = project.serve(&app, 8081);
-    let defaults = stored("defaults default");
-    assert!(defaults.contains("v0.5") && defaults.contains("7s"));
+    assert!(stored("defaults default").contains("7s"));
     assert!(stored("virtualhost serve").contains("edited.test"));
 }
 

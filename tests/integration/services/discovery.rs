@@ -122,7 +122,7 @@ fn a_service_on_an_agent_is_called_by_name_under_its_policy() {
 }
 
 #[test]
-fn the_edition_decides_whether_a_partly_healthy_zone_spills_over() {
+fn a_partly_healthy_zone_does_not_spill_over() {
     let mut mesh = SecureMesh::for_services_with(1, &["--zone", "a"], &[]);
     mesh.add_agent(&["--label", "zone=b"]);
     let [near, failing, far] =
@@ -141,8 +141,6 @@ fn the_edition_decides_whether_a_partly_healthy_zone_spills_over() {
     for _ in 0..15 {
         assert_ne!(responder(), "far / 0\n");
     }
-    mesh.apply("{kind: Defaults, edition: v0.3}");
-    until("a call spills over", || responder() == "far / 0\n");
 }
 
 #[test]

@@ -151,18 +151,16 @@ def check_session(user: User) -> None:
 def check_exemptions(node: Node, user: User) -> None:
     protect(node, "{protocol: forward_auth, url: 'http://127.0.0.1:4180/oauth2/auth?allowed_groups=admins'}")
     confirm(user.open(APP).status == 403, "a user outside the group in the URL is denied")
-    for edition in ["v0.2", "v0.3"]:
-        node.apply(f"{{kind: Defaults, edition: {edition}}}", "--wait")
-        # In Envoy's protocol the client receives oauth2-proxy's 202.
-        for settings, exempt in [
-            ("protocol: forward_auth, path: /oauth2/auth", 200),
-            ("path_prefix: '/oauth2/auth?rd=', request_headers: [cookie, x-*]", 202),
-        ]:
-            protect(node, f"{{cluster: oauth2-proxy, {settings}}}")
-            check_equal("the exempt path", request(APP + "/public").status, exempt)
-            for path in ["/app", "/public/../app", "/public/%2e%2e/app", "//app/public", "/app?/public"]:
-                check_equal(f"{path} in {edition} with {settings}", request(APP + path, headers=FORGED).status, 401)
-    passed("no header or spelling claims an exempt path or address, in either edition and protocol")
+    # In Envoy's protocol the client receives oauth2-proxy's 202.
+    for settings, exempt in [
+        ("protocol: forward_auth, path: /oauth2/auth", 200),
+        ("path_prefix: '/oauth2/auth?rd=', request_headers: [cookie, x-*]", 202),
+    ]:
+        protect(node, f"{{cluster: oauth2-proxy, {settings}}}")
+        check_equal("the exempt path", request(APP + "/public").status, exempt)
+        for path in ["/app", "/public/../app", "/public/%2e%2e/app", "//app/public", "/app?/public"]:
+            check_equal(f"{path} with {settings}", request(APP + path, headers=FORGED).status, 401)
+    passed("no header or spelling claims an exempt path or address, in either protocol")
 
 
 def check_imported_recipe(box: Sandbox, node: Node, user: User) -> None:

@@ -54,7 +54,6 @@ logfile_daemon /bin/true
 """
 CONFIG = """
 kind: Defaults
-edition: {edition}
 tracing: {{ zipkin: "https://spans.test:{port}", sample_percent: 100 }}
 ---
 {{ kind: Listener, name: api, bind: ":8080", protocol: http }}
@@ -107,10 +106,10 @@ class Calls:
         node.environment = {"SSL_CERT_FILE": self.ca.root, **environment}
         return Mesh([node]).bootstrap().leader()
 
-    def check_proxied(self, what: str, node: Node, edition: str, expected: set[str]) -> None:
+    def check_proxied(self, what: str, node: Node, expected: set[str]) -> None:
         """Checks which calls use the proxy, with a new config and after a restart from it. Stops the node."""
         headers = {"authorization": f"Bearer {self.token}"}
-        for begin in (lambda: node.apply(CONFIG.format(edition=edition, port=self.server.port)), node.start):
+        for begin in (lambda: node.apply(CONFIG.format(port=self.server.port)), node.start):
             self.sources.clear()
             begin()
             until("a request passes", lambda: request(f"http://{NODE_IP}:8080/", headers=headers).status == 200)
@@ -153,18 +152,17 @@ def main() -> None:
     with sandbox(isolated=True) as box:
         start_dns(box)
         calls = Calls(box)
-        calls.check_proxied("edition v0.2 ignores the variable", calls.start_node(HTTPS_PROXY=URL), "v0.2", set())
         for start in (start_tinyproxy, start_squid):
             proxy = start(box)
             eventually(f"{proxy.name} runs", lambda: request("http://127.0.0.1:3128/"))
             node = calls.start_node(f"--config={box.write('node.yaml', f'https-proxy: {URL}')}")
-            calls.check_proxied("the setting applies in any edition", node, "v0.2", CALLS)
+            calls.check_proxied("the setting applies", node, CALLS)
             node = calls.start_node(https_proxy=URL, no_proxy="10.0.0.0/8, .authz.test")
-            calls.check_proxied("edition v0.3 follows the variables", node, "v0.3", CALLS - {"authz.test"})
+            calls.check_proxied("the default follows the variables", node, CALLS - {"authz.test"})
             calls.check_acme()
             proxy.kill()
         node = calls.start_node(f"--config={box.write('node.yaml', 'https-proxy: off')}", HTTPS_PROXY=URL)
-        calls.check_proxied("`off` overrides the variable", node, "v0.3", set())
+        calls.check_proxied("`off` overrides the variable", node, set())
         confirm(PASSWORD not in (box.home / "n1.log").read_text(), "the password is not logged")
 
 

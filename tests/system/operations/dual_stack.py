@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 # tier: ci
 # area: proxy operations
-# summary: A listener with only a port serves IPv4 and IPv6, as the mesh's edition specifies
+# summary: A listener with only a port serves IPv4 and IPv6, unless `bind_ipv6` is off
 # needs: root ip unshare nsenter
-"""Sends HTTP and UDP over both IP families to an agent, while its edition changes and while it restarts alone.
+"""Sends HTTP and UDP over both IP families to an agent, while `bind_ipv6` changes and while it restarts alone.
 
 The server's machine has IPv6 disabled.
 """
@@ -80,14 +80,14 @@ def check_clients(agent: Node, client_v4: str) -> None:
     passed("a new mesh serves both families, and each client has the address of its own")
 
 
-def check_editions(server: Node, agent: Node) -> None:
+def check_setting(server: Node, agent: Node) -> None:
     kept = send_request(agent.ip)
-    for defaults, has_ipv6 in (("edition: v0.2", False), ("edition: v0.3", True), ("trusted_hops: 0", True)):
+    for defaults, has_ipv6 in (("bind_ipv6: false", False), ("trusted_hops: 0", False), ("bind_ipv6: true", True)):
         kept.getresponse().read()
         server.apply(f"{{kind: Defaults, {defaults}}}", "--wait")
         check_equal(f"IPv6 with {defaults}", serves(AGENT_V6), has_ipv6)
         kept.request("GET", "/")
-    confirm(kept.getresponse().status == 200, "the edition switches IPv6, and an IPv4 connection stays open")
+    confirm(kept.getresponse().status == 200, "the setting switches IPv6, and an IPv4 connection stays open")
 
 
 def check_moves(server: Node, agent: Node) -> None:
@@ -140,7 +140,7 @@ def main() -> None:
         server.apply(CONFIG.format(client=bridge.gateway, upstream=upstream.address) + web(f":{WEB}"), "--wait")
         confirm(serves(server.ip), "a machine with IPv6 disabled serves IPv4")
         check_clients(agent, bridge.gateway)
-        check_editions(server, agent)
+        check_setting(server, agent)
         check_moves(server, agent)
         check_restart_alone(server, agent)
 

@@ -225,7 +225,7 @@ impl Diff {
     }
 }
 
-/// Deleting the Defaults leaves their edition and the restricted namespaces.
+/// Deleting the Defaults leaves what a write would keep, such as the restricted namespaces.
 fn kept_of_deleted(id: &ResourceId, stored: &[u8]) -> Option<Resource> {
     let defaults = (id.kind == Kind::Defaults).then(|| parse_value(&id.key(), stored));
     let rest = Resource::empty_defaults().keeping(&defaults?.ok()?);

@@ -115,7 +115,7 @@ impl ApplyReport {
     }
 
     /// The lines for standard error: an impact that is harmful or that the result does not show.
-    pub(crate) fn impact_warning(&self, is_accepted: bool) -> Vec<String> {
+    pub(crate) fn impact_warning(&self) -> Vec<String> {
         match &self.impact {
             Some(it) if !self.shows_impact() => match acceptance::warning(it) {
                 Some(warning) => {
@@ -124,10 +124,6 @@ impl ApplyReport {
                 }
                 None => impact::access_lines(&it.access),
             },
-            // An older edition stages what v0.4 refuses.
-            Some(it) if self.staged && !self.refused && !is_accepted => {
-                Vec::from_iter(acceptance::warning(it))
-            }
             _ => Vec::new(),
         }
     }

@@ -93,7 +93,7 @@ impl ChangeFlags {
         session: &Session,
         output: &mut Output<'_>,
     ) -> Result<(), CommandError> {
-        for line in report.impact_warning(self.accept_impact) {
+        for line in report.impact_warning() {
             output.note(&line);
         }
         if !report.is_committed() {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::{Format, Output, Report};
 use mesh_report::impact::AccessRow;
+use proxy_config::migration::{CURRENT, edition_error, migrate_for_commit};
 use proxy_config::{ConfigSet, Environment, Validated, validate_config};
 use proxy_inspect::access::opened;
 use proxy_secrets::{certificate_names, validate_secret};
@@ -82,14 +83,13 @@ impl Validate {
         let set: ConfigSet = loaded.resources.iter().cloned().collect();
         let validated = validate_config(&set)
             .map_err(|errors| loaded.locate(CommandError::invalid_lines(unlocated(errors))))?;
-        // The mesh's first edition is unknown, so this assumes the one that rejects the least.
-        let edition = set.edition().unwrap_or_default();
-        let foreign = validated.foreign_edge_routes_since(&Validated::default(), edition);
+        let mut refused = validated.foreign_edge_routes_since(&Validated::default());
+        refused.extend(edition_error(&set));
         let invalid = loaded.resources.iter();
         let invalid = invalid.filter_map(|resource| validate_secret(resource).err());
         let invalid: Vec<_> = invalid
             .map(|it| DiagnosticLine::from_text(it.to_string()))
-            .chain(unlocated(foreign))
+            .chain(unlocated(refused))
             .collect();
         if !invalid.is_empty() {
             return Err(loaded.locate(CommandError::invalid_lines(invalid)));
@@ -123,7 +123,8 @@ impl Validate {
             error.message.insert_str(0, "--base: ");
             error
         })?;
-        let found = opened(before.resources(), after.resources());
+        let before = migrate_for_commit(before.resources(), CURRENT);
+        let found = opened(&before, &after.resources().keeping_defaults_of(&before));
         let access = Vec::from_iter(found.into_iter().map(AccessRow::from));
         let unmatched = self
             .accept

@@ -13,6 +13,7 @@ use cli_base::output::{Output, Report};
 use cli_config::documents::Inputs;
 use model::{CONFIG_PREFIX, ConfigRevision, NodeName};
 use proxy_config::compiled::{CertificateId, ResourceName, TargetNode};
+use proxy_config::migration::{CURRENT, migrate};
 use proxy_config::{ConfigSet, Kind, PrivateKey, validate_config};
 use serde::Serialize;
 use serde_json::Value;
@@ -122,7 +123,7 @@ impl MeshCommand for ExportEnvoy {
 
 impl ExportEnvoy {
     fn export(&self, set: &ConfigSet, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let validated = validate_config(set).map_err(|errors| CommandError {
+        let validated = validate_config(&migrate(set, CURRENT)).map_err(|errors| CommandError {
             message: "the config is not valid; nothing was exported".into(),
             ..CommandError::invalid(&errors)
         })?;
@@ -132,13 +133,6 @@ impl ExportEnvoy {
             proxy_ip: self.proxy_ip,
         };
         let config = validated.compile(&target, None, ConfigRevision(0)).config;
-        if config.defaults.edition.is_none() {
-            output.note(
-                "Defaults has no `edition`, so the export has the defaults of v0.2, and listeners \
-                 without `trusted_proxies` keep their clients' forwarded headers; set `edition` to \
-                 that of your mesh, which is v0.5 for a new one",
-            );
-        }
         let credentials = self
             .include_secrets
             .then_some::<&dyn Credentials>(&PlaintextKeys);

@@ -25,7 +25,7 @@ pub(crate) fn peers(policy: ForwardingPolicy<'_>) -> Vec<Peers> {
         hops,
         removes_untrusted,
         // Envoy always does.
-        appends_before_routing: _,
+        appends_peer: _,
     } = policy;
     let by_hops = |hops: u32| json!({"use_remote_address": true, "xff_num_trusted_hops": hops});
     let peers = |matches, detection, is_trusted| {

@@ -36,7 +36,7 @@ pub(crate) fn translate(
     let Listener {
         name,
         bind,
-        // Envoy's machine may have no IPv6, so it gets only the one address.
+        // Envoy's machine may have no IPv6, so it gets only the one address, whatever `bind_ipv6` is.
         is_any_family: _,
         protocol,
         tls,

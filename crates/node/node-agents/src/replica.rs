@@ -12,12 +12,13 @@ use node_base::state::active_config::ActiveConfig;
 use node_config::plugins::cache::ModuleCache;
 use node_proxy::discovery::registrations::Registrations;
 use node_trust::records::RecordSet;
-use proxy_config::{Change, ModuleId};
+use proxy_config::migration::{CURRENT, Edition, OLDEST, migrate, source_edition};
+use proxy_config::{Change, ConfigSet, ModuleId};
 use proxy_server::{ProxyServer, UsedServices};
 use tokio::sync::watch;
 
 use crate::source::{FeedSource, ReceivedConfig};
-use crate::wire::{self, CANARIES_KEY, EDITION_KEY, SAMPLE_MARK, Section};
+use crate::wire::{self, CANARIES_KEY, EDITION_KEY, MIGRATED_KEY, SAMPLE_MARK, Section};
 
 /// How long deletions wait for the config that no longer needs them to become active.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,6 +52,9 @@ pub struct Replica {
     rewinds: u64,
     /// Whether an update has arrived since the start.
     is_synced: bool,
+    /// The resources as the servers have sent them.
+    stored: ConfigSet,
+    first_edition: Edition,
     config: watch::Sender<ReceivedConfig>,
     chunks: BTreeMap<String, Bytes>,
     /// `None` until the first update, so that the certificates on disk keep serving.
@@ -69,7 +73,7 @@ impl Replica {
         let held = config.chain(endpoints.map(|(key, value)| (key, value.into_bytes())));
         let sampled = consumers.registrations.sampled().into_iter();
         let held = held.chain(sampled.map(|it| (wire::endpoint_prefix(&it), SAMPLE_MARK.into())));
-        let first_edition = active.compiled.config.first_edition;
+        let first_edition = source_edition(&resources);
         let edition = wire::encode_edition(first_edition);
         let held = held.chain(edition.map(|value| (EDITION_KEY.to_owned(), value)));
         Self {
@@ -83,10 +87,11 @@ impl Replica {
             stamp: None,
             rewinds: 0,
             is_synced: false,
+            stored: resources.clone(),
+            first_edition,
             config: watch::Sender::new(ReceivedConfig {
                 mesh_id: active.mesh_id,
                 revision: active.revision(),
-                first_edition,
                 canaries: BTreeSet::new(),
                 stamp: None,
                 rewinds: 0,
@@ -193,7 +198,7 @@ impl Replica {
         };
         if let Some(change) = changes.iter().find(|it| it.key == EDITION_KEY) {
             let decoded = change.entry.map(|it| wire::decode_edition(&it.value));
-            next.first_edition = decoded.unwrap_or_default();
+            self.first_edition = decoded.unwrap_or(OLDEST);
         }
         if let Some(change) = changes.iter().find(|it| it.key == CANARIES_KEY) {
             let decoded = change.entry.map(|it| serde_json::from_slice(&it.value));
@@ -201,8 +206,17 @@ impl Replica {
         }
         let resources = changes
             .iter()
-            .filter(|it| ![EDITION_KEY, CANARIES_KEY].contains(&it.key));
-        next.resources.apply(resources.map(KeyChange::stored));
+            .filter(|it| ![EDITION_KEY, MIGRATED_KEY, CANARIES_KEY].contains(&it.key));
+        if !changes.is_empty() {
+            self.stored.apply(resources.map(KeyChange::stored));
+            let is_migrated = self.digests.contains_key(MIGRATED_KEY);
+            let first = if is_migrated {
+                CURRENT
+            } else {
+                self.first_edition
+            };
+            next.resources = migrate(&self.stored, first);
+        }
         let is_new = !self.is_synced
             || next.stamp != before.stamp
             || next.canaries != before.canaries
@@ -211,12 +225,6 @@ impl Replica {
         let is_published = is_new && next.revision.0 > 0;
         if is_published {
             self.config.send_replace(next);
-        } else {
-            // An agent that waits for the first version gets the edition before it, and only once.
-            self.config.send_if_modified(|config| {
-                config.first_edition = next.first_edition;
-                false
-            });
         }
         is_published
     }

@@ -6,7 +6,6 @@ use model::{ConfigRevision, MeshId};
 use node_base::state::active_config::Canaries;
 use node_config::source::{ConfigSource, ConfigUpdate, LoadedConfig};
 use proxy_config::ConfigSet;
-use proxy_config::compiled::Edition;
 use tokio::sync::watch;
 
 /// An agent's part of one config revision.
@@ -15,7 +14,6 @@ pub struct ReceivedConfig {
     pub mesh_id: Option<MeshId>,
     pub revision: ConfigRevision,
     pub resources: ConfigSet,
-    pub(crate) first_edition: Edition,
     pub(crate) canaries: BTreeSet<String>,
     pub(crate) stamp: Option<u64>,
     /// How often the servers have sent this agent back to a lower revision.
@@ -51,7 +49,6 @@ impl ConfigSource for FeedSource {
             mesh_id,
             revision,
             resources,
-            first_edition: _,
             canaries,
             stamp,
             rewinds,
@@ -70,10 +67,6 @@ impl ConfigSource for FeedSource {
                 linked: None,
             }),
         }
-    }
-
-    fn first_edition(&self) -> Edition {
-        self.configs.borrow().first_edition
     }
 
     fn stamp(&self) -> Option<u64> {

@@ -5,22 +5,25 @@ use std::time::Duration;
 use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, INTERNAL_PREFIX, MODULE_PREFIX};
 use node_trust::records::Record;
 use proxy_config::PrivateKey;
-use proxy_config::compiled::{Edition, ResourceName};
+use proxy_config::compiled::ResourceName;
+use proxy_config::migration::{Edition, OLDEST};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 /// How often a server sends a response while nothing changes.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The key of the entry with the mesh's first edition as JSON. It is absent for the oldest edition.
+/// The key of the entry with the first edition that an agent of 0.6 applies, and a later one
+/// migrates from. It is absent for the oldest edition.
 pub(crate) const EDITION_KEY: &str = "/skein/first-edition";
+/// The key of an empty entry that marks that edition as meant only for agents of 0.6.
+pub(crate) const MIGRATED_KEY: &str = "/skein/migrated";
 
-/// An agent of 0.3 reads an unknown edition as v0.2, but ignores white space after a known one.
+/// What servers of 0.6 send for v0.4 and v0.5.
 const EDITION_0_4: &[u8] = b"\"v0.3\"\n";
-/// The same for an agent of 0.4.
 const EDITION_0_5: &[u8] = b"\"v0.4\"\n";
 
-/// The value of that entry.
+/// The value of the edition's entry.
 pub(crate) fn encode_edition(edition: Edition) -> Option<Vec<u8>> {
     match edition {
         Edition::V0_2 => None,
@@ -34,7 +37,7 @@ pub(crate) fn decode_edition(value: &[u8]) -> Edition {
     match value {
         EDITION_0_4 => Edition::V0_4,
         EDITION_0_5 => Edition::V0_5,
-        _ => serde_json::from_slice(value).unwrap_or_default(),
+        _ => serde_json::from_slice(value).unwrap_or(OLDEST),
     }
 }
 
@@ -85,6 +88,7 @@ impl<'a> Section<'a> {
         let sections = [
             (CONFIG_PREFIX, Self::Config),
             (EDITION_KEY, Self::Config),
+            (MIGRATED_KEY, Self::Config),
             (CANARIES_KEY, Self::Config),
             (ENDPOINT_PREFIX, Self::Endpoints),
             (MODULE_PREFIX, Self::Modules),

@@ -19,7 +19,7 @@ use journal::{Journal, JournalEntry};
 use model::{ConfigRevision, MeshId};
 use parking_lot::Mutex;
 use previous::{Undo, UndoWriter};
-use proxy_config::compiled::Edition;
+use proxy_config::migration::{CURRENT, Edition, OLDEST, named_edition, readable_by_0_6};
 use proxy_config::{ConfigSet, Resource};
 use serde::{Deserialize, Serialize};
 
@@ -37,10 +37,11 @@ pub struct LastKnownGood {
     /// The mesh that the config belongs to.
     pub mesh_id: Option<MeshId>,
     pub config_revision: ConfigRevision,
-    /// The edition that the mesh started with, up to v0.3: Skein 0.3 cannot read a later one.
-    #[serde(default)]
-    pub first_edition: Edition,
-    /// That edition, if it is a later one.
+    /// The edition that the resources are migrated from, unless the Defaults name one. Skein 0.6
+    /// reads it too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_edition: Option<Edition>,
+    /// Where 0.4 to 0.6 saved an edition after v0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub later_first_edition: Option<Edition>,
     /// The store key and canonical JSON of each resource.
@@ -48,9 +49,8 @@ pub struct LastKnownGood {
 }
 
 impl LastKnownGood {
-    /// The edition that the mesh started with.
-    pub fn first_edition(&self) -> Edition {
-        self.later_first_edition.unwrap_or(self.first_edition)
+    fn first_edition(&self) -> Edition {
+        (self.later_first_edition.or(self.first_edition)).unwrap_or(OLDEST)
     }
 
     /// Loads the base and replays the journal. Returns `None` if the node has never run a config.
@@ -64,7 +64,6 @@ impl LastKnownGood {
 #[derive(Debug)]
 pub struct ConfigWriter {
     data_dir: PathBuf,
-    first_edition: Mutex<Edition>,
     /// What this process has written. If `None`, the next save rewrites the base.
     written: Mutex<Option<Written>>,
     /// `None` until it is first needed.
@@ -75,6 +74,7 @@ pub struct ConfigWriter {
 struct Written {
     mesh_id: Option<MeshId>,
     revision: ConfigRevision,
+    first_edition: Edition,
     resources: ConfigSet,
     /// The size of the base file.
     bytes: usize,
@@ -85,16 +85,8 @@ impl ConfigWriter {
     pub fn new(data_dir: PathBuf) -> Self {
         Self {
             data_dir,
-            first_edition: Mutex::default(),
             written: Mutex::default(),
             undo: Mutex::default(),
-        }
-    }
-
-    /// Sets the edition for the following saves. Only the base file holds it.
-    pub fn set_first_edition(&self, edition: Edition) {
-        if std::mem::replace(&mut *self.first_edition.lock(), edition) != edition {
-            *self.written.lock() = None;
         }
     }
 
@@ -105,6 +97,8 @@ impl ConfigWriter {
         mesh_id: Option<MeshId>,
         config_revision: ConfigRevision,
     ) -> std::io::Result<()> {
+        // The next start may be of 0.6, which would reject Defaults with a newer field.
+        let resources = &readable_by_0_6(resources);
         let undo = self.undo_of(resources, mesh_id, config_revision);
         let undo_file = undo.map(|undo| self.with_undo_writer(|writer| writer.push(&undo)));
         self.replace(resources, mesh_id, config_revision)?;
@@ -137,15 +131,26 @@ impl ConfigWriter {
         mesh_id: Option<MeshId>,
         revision: ConfigRevision,
     ) -> Option<Undo> {
-        let (saved_mesh_id, to, previous) = match &*self.written.lock() {
+        let (saved_mesh_id, to, previous, first_edition) = match &*self.written.lock() {
             Some(written) => {
                 let previous = changes(resources, &written.resources);
-                (written.mesh_id, written.revision, previous)
+                (
+                    written.mesh_id,
+                    written.revision,
+                    previous,
+                    written.first_edition,
+                )
             }
             None => {
                 let saved = LastKnownGood::load(&self.data_dir).ok()??;
+                let first_edition = saved.first_edition();
                 let previous = changes_to_saved(resources, saved.resources);
-                (saved.mesh_id, saved.config_revision, previous)
+                (
+                    saved.mesh_id,
+                    saved.config_revision,
+                    previous,
+                    first_edition,
+                )
             }
         };
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -153,6 +158,7 @@ impl ConfigWriter {
             mesh_id,
             from: revision,
             to,
+            first_edition: Some(first_edition),
             replaced_unix: now.unwrap_or_default().as_secs(),
             previous,
         })
@@ -165,7 +171,15 @@ impl ConfigWriter {
         config_revision: ConfigRevision,
     ) -> std::io::Result<()> {
         let mut guard = self.written.lock();
-        if let Some(mut written) = guard.take() {
+        // While the Defaults name an edition, the saved one matters only for the previous configs.
+        let saved = || match &*guard {
+            Some(written) => Some(written.first_edition),
+            None => Some(LastKnownGood::load(&self.data_dir).ok()??.first_edition()),
+        };
+        let edition = named_edition(resources).map_or(CURRENT, |named| saved().unwrap_or(named));
+        // Only the base file holds it.
+        let has_edition = |written: &Written| written.first_edition == edition;
+        if let Some(mut written) = guard.take().filter(has_edition) {
             let entry = JournalEntry {
                 mesh_id,
                 config_revision,
@@ -186,18 +200,18 @@ impl ConfigWriter {
         let mut all: Vec<_> = all.collect();
         // Sort as replay does, so that equal configs give equal files.
         all.sort_unstable();
-        let edition = *self.first_edition.lock();
         let base = LastKnownGood {
             mesh_id,
             config_revision,
-            first_edition: edition.min(Edition::V0_3),
-            later_first_edition: Some(edition).filter(|it| *it > Edition::V0_3),
+            first_edition: Some(edition),
+            later_first_edition: None,
             resources: all,
         };
         let (checksum, bytes) = write(&self.data_dir.join(FILE), HEADER, &base)?;
         *guard = Some(Written {
             mesh_id,
             revision: config_revision,
+            first_edition: edition,
             resources: resources.clone(),
             bytes,
             journal: Journal::create(&self.data_dir, checksum)?,

@@ -20,10 +20,9 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use mesh_gossip::{Identity, Peers};
 use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, Version};
-use node_base::state::records;
 use node_trust::secrets::data_keys::DataKeys;
 use node_trust::secrets::seal::{self, Purpose};
-use proxy_config::compiled::Edition;
+use proxy_config::migration::migrate;
 use proxy_config::{Change, ConfigSet, ResourceId, Validated, check_registration, newer_than};
 use proxy_syntax::Diagnostic;
 use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp};
@@ -31,12 +30,12 @@ use store_server::{Admission, AdmissionError, Admitted, ChangeContext, KeyRules}
 use tokio::sync::watch;
 use tonic::Extensions;
 
+pub(crate) use crate::admission::older_agents::oldest as oldest_node;
 use crate::admission::protections::Protections;
 use crate::admission::recording::Recording;
 use crate::cache::ConfigCache;
 use crate::history::{Author, ChangeRequest, Delivery, Retention};
-use crate::staging::{gate, record};
-use crate::{boundary, edition, key_policy, plugins};
+use crate::{boundary, key_policy, migration, plugins};
 
 /// The most errors listed in one rejection; the rest are only counted.
 const REPORTED_ERRORS_MAX: usize = 20;
@@ -207,7 +206,6 @@ impl ConfigAdmission {
         request: &ChangeRequest,
     ) -> Result<Prepared, AdmissionError> {
         check_versions(image, &command)?;
-        check_downgrade(image, &command)?;
         check_registrations(&command)?;
         let written = match &command {
             Command::Put(put) => vec![vec![Op::Put(put.clone())]],
@@ -215,9 +213,7 @@ impl ConfigAdmission {
             Command::Txn(txn) => vec![txn.success.clone(), txn.failure.clone()],
             _ => Vec::new(),
         };
-        let oldest =
-            (self.nodes.as_ref()).and_then(|it| Some(older_agents::oldest(&it.1.borrow())?.0));
-        let (protections, mut branches) = (Protections::new(image, request, oldest), Vec::new());
+        let (protections, mut branches) = (Protections::new(image, request), Vec::new());
         for mut ops in written {
             protections.keep(&mut ops);
             branches.push(self.validate_branch(image, ops, request, &protections)?);
@@ -234,8 +230,6 @@ impl ConfigAdmission {
             }
             _ => {}
         }
-        // A withdrawal adds a field.
-        check_versions(image, &command)?;
         Ok(Prepared { command, branches })
     }
 
@@ -252,8 +246,13 @@ impl ConfigAdmission {
         // In a conflict, the changed resource must get the error. So compare with the committed
         // config, not with the last one admitted here (of which a new leader has none).
         let (committed, before) = (newest.set.clone(), newest.checked.clone());
-        wide_delete::check(image, &committed, &ops)?;
-        let after = apply_ops(&committed, image, &ops, delivery)?.map(|set| {
+        wide_delete::check(image, &ops)?;
+        let stored = apply_ops(&newest.stored, image, &ops, delivery)?;
+        if let Some(stored) = &stored {
+            protections.check_defaults([&newest.stored, stored])?;
+        }
+        let after = stored.map(|stored| {
+            let set = migrate(&stored, migration::first_edition_after(image, delivery));
             // A dry run has usually just linked the same config.
             let known = newest.expected.as_ref().filter(|it| it.is_same_as(&set));
             known.unwrap_or(&before).next(&set)
@@ -267,23 +266,19 @@ impl ConfigAdmission {
         let config = after.as_ref().map_or(&committed, Validated::resources);
         reject_any(&plugins::admission::check_chunk_writes(image, &ops, config))?;
         if let Some(after) = &after {
-            protections.check_delete(config)?;
             if protections.withdraw(&mut ops, [&before, after]) {
                 return self.validate_branch(image, ops, request, protections);
             }
             reject_any(&plugins::admission::check_config(image, &before, after))?;
-            let edition = edition::of(image, config);
             let peers = self.nodes.as_ref().map(|it| it.1.borrow().clone());
-            if edition::of_next(image, config) >= Edition::V0_5 {
-                let others = peers.iter().flat_map(|it| it.iter());
-                let others = others.filter_map(|it| (!it.foreign).then_some(&it.metadata.identity));
-                let nodes = Vec::from_iter(self.nodes.iter().map(|it| &it.0).chain(others));
-                reject_any(&boundary::check(image, request, [&before, after], &nodes))?;
-            }
+            let others = peers.iter().flat_map(|it| it.iter());
+            let others = others.filter_map(|it| (!it.foreign).then_some(&it.metadata.identity));
+            let nodes = Vec::from_iter(self.nodes.iter().map(|it| &it.0).chain(others));
+            reject_any(&boundary::check(image, request, [&before, after], &nodes))?;
             // A rollback restores a config that the listeners have served before.
             if !delivery.is_rollback() {
                 reject_any(&after.hosts_exposed_since(&before))?;
-                reject_any(&after.foreign_edge_routes_since(&before, edition))?;
+                reject_any(&after.foreign_edge_routes_since(&before))?;
                 if let Some(peers) = peers {
                     reject_any(&older_agents::check(&peers, image, &ops))?;
                 }
@@ -327,24 +322,6 @@ fn check_versions(image: &Image, command: &Command) -> Result<(), AdmissionError
         _ => {}
     }
     reject_any(&errors)
-}
-
-/// Rejects a downgrade to a version without the built-in CA, whose nodes could not authenticate,
-/// or that could not continue the active roll-out.
-fn check_downgrade(image: &Image, command: &Command) -> Result<(), AdmissionError> {
-    let is_to_first =
-        matches!(command, Command::SetClusterVersion(op) if op.version == Version::FIRST);
-    if is_to_first && !records::list(image, "identity/").is_empty() {
-        return Err(refusal(
-            "this mesh uses the built-in CA, which version 0.1 does not have",
-        ));
-    }
-    let undoes_overtaking = matches!(command, Command::SetClusterVersion(op) if op.version < overtaking::SINCE)
-        && record::current(image).is_some_and(|it| !it.rollout.overtaken_by.is_empty());
-    if is_to_first || undoes_overtaking {
-        gate::check_downgrade(image)?;
-    }
-    Ok(())
 }
 
 /// Rejects invalid endpoint registrations in any branch of a transaction.

@@ -31,12 +31,12 @@ pub(crate) fn check(
     if !request.delivery.is_rollback() {
         errors.extend(changed.iter().filter_map(|it| own_port_error(it.0, nodes)));
     }
-    // An earlier version may predate the edition or a revoked grant, but the running one does not.
+    // An earlier version may predate a restriction or a revoked grant, but the running one does not.
     let is_abort = request.delivery == Delivery::Rollback
         && (record::current(image).zip(request.restored))
             .is_some_and(|(current, restored)| restored.0 + 1 == current.version().0);
     let is_exempt = is_abort
-        || request.delivery == Delivery::Revert
+        || matches!(request.delivery, Delivery::Revert | Delivery::Migration)
         || Access::of_author(image, &request.author).is_administrator();
     if !is_exempt {
         let ips = nodes

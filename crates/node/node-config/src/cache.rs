@@ -9,11 +9,12 @@ use std::sync::Arc;
 use model::{CONFIG_PREFIX, ConfigRevision, NodeName};
 use parking_lot::{Mutex, MutexGuard};
 use planted::Bug;
+use proxy_config::migration::{migrate, readable_by_0_6};
 use proxy_config::{Change, ConfigSet, Validated};
 use store_mvcc::{Image, KeyRange};
 
 use crate::staging::record::{self, Current};
-use crate::{edition, history};
+use crate::{history, migration};
 
 /// The newest committed config requested on this node. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -28,7 +29,9 @@ pub struct CachedConfig {
     pub config_revision: ConfigRevision,
     /// The image's store revision; 0 if the cache is empty or invalidated.
     revision: i64,
-    /// The committed resources.
+    /// The committed resources, as they are stored.
+    pub stored: ConfigSet,
+    /// The same under the current defaults. It differs only while the [`migration`] is pending.
     pub set: ConfigSet,
     /// The last config that linked without errors. Normally this is `set`.
     pub checked: Validated,
@@ -47,6 +50,7 @@ impl ConfigCache {
     pub fn starting_from(checked: Option<Validated>) -> Self {
         let checked = checked.unwrap_or_default();
         let cached = CachedConfig {
+            stored: checked.resources().clone(),
             set: checked.resources().clone(),
             checked,
             ..CachedConfig::default()
@@ -93,12 +97,10 @@ impl CachedConfig {
         if image.revision() < self.revision {
             return;
         }
-        let first_edition = edition::first(image);
-        self.checked = self.checked.with_first_edition(first_edition);
-        self.expected = (self.expected.take()).map(|it| it.with_first_edition(first_edition));
         let before = self.checked.clone();
         if image.config_revision() != self.config_revision || self.revision == 0 {
             self.read(image);
+            self.set = migrate(&self.stored, migration::first_edition(image));
             self.link();
             self.previous = None;
         }
@@ -118,7 +120,7 @@ impl CachedConfig {
 
     /// This config without the staged change. `base` is any linked config, preferably a similar one.
     fn undone(&self, image: &Image, staged: &Current, base: Validated) -> Self {
-        let mut set = self.set.clone();
+        let mut stored = self.stored.clone();
         match history::previous_values(image, staged.version()) {
             Some(values) => {
                 let changes = values.iter().map(|(key, value)| Change {
@@ -126,20 +128,22 @@ impl CachedConfig {
                     value: value.as_deref(),
                     mod_revision: 0,
                 });
-                set.apply_reusing(changes, base.resources());
+                stored.apply_reusing(changes, base.resources());
             }
             None => {
                 tracing::error!(
                     version = %staged.version(),
                     "the history lacks the staged version; waiting nodes keep their config"
                 );
-                set = base.resources().clone();
+                stored = readable_by_0_6(base.resources());
             }
         }
+        let set = migrate(&stored, migration::first_edition(image));
         Self {
             config_revision: staged.previous_revision(),
             revision: image.revision(),
             checked: base.next(&set).unwrap_or(base),
+            stored,
             set,
             ..Self::default()
         }
@@ -160,13 +164,14 @@ impl CachedConfig {
                     value: (!kv.is_tombstone()).then_some(kv.value()),
                     mod_revision: kv.mod_revision,
                 });
-                self.set.apply_reusing(changes, expected.unwrap_or(&empty));
+                self.stored
+                    .apply_reusing(changes, expected.unwrap_or(&empty));
             }
             _ => {
                 let config = KeyRange::prefix(CONFIG_PREFIX);
                 let kvs = image.live(&config);
                 let kvs = kvs.map(|kv| (kv.shared_key(), kv.shared_value(), kv.mod_revision));
-                self.set = expected.unwrap_or(&self.set).replaced(kvs);
+                self.stored = expected.unwrap_or(&self.stored).replaced(kvs);
             }
         }
     }
@@ -201,6 +206,9 @@ mod tests {
     }
 
     fn apply(machine: &mut Machine, command: Command) {
+        if machine.image().config_revision().0 == 0 {
+            migration::record_new_mesh(machine);
+        }
         let outcome = machine.apply(&Proposal {
             config_guard: Some(machine.image().config_revision()),
             ..Proposal::new(command)

@@ -24,7 +24,7 @@ pub use difference::{
     Action, Difference, NotKept, changes, config_at, diff, inverse, preceding, previous_values,
     redacted,
 };
-pub use request::{ChangeRequest, Delivery, MESSAGE_BYTES_MAX, needs_upgrade};
+pub use request::{ChangeRequest, Delivery, MESSAGE_BYTES_MAX};
 pub(crate) use retention::Retention;
 pub(crate) use undo::UNDO_BYTES_MAX;
 pub use undo::{Undo, abort, operations, revert};

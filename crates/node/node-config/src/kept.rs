@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ConfigRevision};
-use proxy_config::compiled::Edition;
 use proxy_config::resource::Spec;
 use proxy_config::{Kind, Resource, ResourceId, parse_value};
 use store_mvcc::{Image, KeyRange};
 
-use crate::{edition, history};
+use crate::{history, migration};
 
 /// The config that a change starts from.
 pub struct Kept<'a> {
@@ -20,7 +19,7 @@ pub struct Kept<'a> {
     /// The values before the roll-out that the change ends. That roll-out may be failing, so all of
     /// it is undone.
     undone: BTreeMap<Bytes, Option<Bytes>>,
-    keeps_edition: bool,
+    keeps_settings: bool,
 }
 
 impl<'a> Kept<'a> {
@@ -29,14 +28,14 @@ impl<'a> Kept<'a> {
         Self {
             image,
             undone: undone.into_iter().flatten().collect(),
-            keeps_edition: true,
+            keeps_settings: true,
         }
     }
 
-    /// For a rollback, which restores the edition of its version.
+    /// For a rollback, which restores the settings of its version even where that omits them.
     #[must_use]
-    pub fn without_edition(mut self) -> Self {
-        self.keeps_edition = false;
+    pub fn without_settings(mut self) -> Self {
+        self.keeps_settings = false;
         self
     }
 
@@ -87,11 +86,9 @@ impl<'a> Kept<'a> {
         is_needed.then_some(placeholder)
     }
 
-    /// Whether a config without Defaults would have a lower edition, or lift a restriction.
-    pub(crate) fn needs_defaults(&self) -> bool {
-        let rest = self.resource(&ResourceId::defaults(), None);
-        matches!(rest.map(|it| it.spec), Some(Spec::Defaults(spec))
-            if !spec.namespaces.is_empty() || spec.edition > Some(self.first_edition()))
+    /// What remains of the Defaults after a delete.
+    pub(crate) fn defaults(&self) -> Option<Resource> {
+        self.resource(&ResourceId::defaults(), None)
     }
 
     fn merge(&self, stored: &Resource, written: Option<Resource>) -> Option<Resource> {
@@ -99,13 +96,11 @@ impl<'a> Kept<'a> {
             return written.map(|it| it.keeping(stored));
         }
         let rest = Resource::empty_defaults().keeping(stored);
-        let is_needed = matches!(&rest.spec, Spec::Defaults(spec)
-            if !spec.namespaces.is_empty() || spec.edition.is_some_and(|it| it != self.first_edition()));
-        is_needed.then_some(rest)
-    }
-
-    fn first_edition(&self) -> Edition {
-        edition::first(self.image)
+        let mut needed = rest.clone();
+        if let Spec::Defaults(spec) = &mut needed.spec {
+            (spec.edition).take_if(|named| *named == migration::first_edition(self.image));
+        }
+        (needed != Resource::empty_defaults()).then_some(rest)
     }
 
     /// The resource, if it may have something to keep.
@@ -124,8 +119,10 @@ impl<'a> Kept<'a> {
             return None;
         }
         let mut stored = parse_value(&key, value).ok()?;
-        if let Spec::Defaults(spec) = &mut stored.spec {
-            spec.edition.take_if(|_| !self.keeps_edition);
+        if let Spec::Defaults(spec) = &mut stored.spec
+            && !self.keeps_settings
+        {
+            (spec.edition, spec.bind_ipv6, spec.links_leave_root) = (None, None, None);
         }
         Some(stored)
     }

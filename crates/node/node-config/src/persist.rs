@@ -10,7 +10,8 @@ use node_base::last_known_good::{ConfigWriter, LastKnownGood};
 use node_base::state::active_config::{ActiveConfig, Canaries};
 use node_base::state::info::NodeInfo;
 use proxy_config::compiled::TargetNode;
-use proxy_config::{ConfigSet, Kind, Resource, compile_in};
+use proxy_config::migration::{CURRENT, migrate};
+use proxy_config::{ConfigSet, Kind, Resource, compile};
 use proxy_secrets::PrivateKeys;
 use tokio::sync::watch;
 
@@ -34,8 +35,7 @@ pub fn restore(
         tracing::error!(%error, "failed to load the last-known-good config");
         None
     });
-    let saved = saved.unwrap_or_default();
-    let (first_edition, saved) = (saved.first_edition(), KeptConfig::from(saved));
+    let saved = saved.map(KeptConfig::from).unwrap_or_default();
     let resources = parse(&saved, &ConfigSet::default());
     let displaced = DisplacedConfig {
         mesh_id: saved.mesh_id,
@@ -49,7 +49,7 @@ pub fn restore(
         linked: None,
     });
     supervisor.resume(saved.mesh_id, config.revision);
-    let compiled = compile_in(first_edition, &config.resources, target, config.revision);
+    let compiled = compile(&config.resources, target, None, config.revision);
     let hold = restrictions.hold(saved.mesh_id, config.revision);
     ActiveConfig {
         canaries: hold.as_ref().map_or(Canaries::Unknown, |_| Canaries::NONE),
@@ -97,10 +97,11 @@ pub fn substitute(
     })
 }
 
-/// Parses `config`, sharing equal resources with `known`.
+/// Parses and migrates `config`, sharing equal resources with `known`.
 fn parse(config: &KeptConfig, known: &ConfigSet) -> ConfigSet {
     let pairs = config.resources.iter();
-    known.replaced(pairs.map(|(key, json)| (key.as_bytes(), json.as_bytes(), 0)))
+    let saved = known.replaced(pairs.map(|(key, json)| (key.as_bytes(), json.as_bytes(), 0)));
+    migrate(&saved, config.first_edition.unwrap_or(CURRENT))
 }
 
 fn is_undecryptable(secret: &Resource, keys: &dyn PrivateKeys) -> bool {
@@ -133,7 +134,6 @@ pub async fn run(
                 // In this order, a crash never leaves a config without its modules.
                 let resources = config.compiled.applied();
                 modules.save(resources);
-                writer.set_first_edition(config.compiled.config.first_edition);
                 let saved = writer.save(resources, config.mesh_id, config.revision());
                 saved.inspect(|()| {
                     modules.prune(writer.previous_plugins().iter().chain([resources]));

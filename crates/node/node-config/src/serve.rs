@@ -1,10 +1,8 @@
 //! What both `skein serve` and its node know about the resources of that command.
 
 use proxy_config::Resource;
+pub use proxy_config::migration::SERVE_OWNER as OWNER;
 use proxy_config::resource::Spec;
-
-/// The owner that `skein serve` records.
-pub const OWNER: &str = "skein-serve";
 
 /// The warning for a virtual host that also attaches to the listener of the redirects to HTTPS.
 pub fn plain_text_warning(resource: &Resource) -> Option<&'static str> {

@@ -4,7 +4,6 @@
 
 use model::{ConfigRevision, MeshId};
 use node_base::state::active_config::Canaries;
-use proxy_config::compiled::Edition;
 use proxy_config::{ConfigSet, Validated};
 
 /// A stream of committed config revisions.
@@ -14,9 +13,6 @@ pub trait ConfigSource: Send {
     ///
     /// Must be cancel safe.
     fn next(&mut self) -> impl Future<Output = ConfigUpdate> + Send;
-
-    /// The edition that the mesh of the last update started with.
-    fn first_edition(&self) -> Edition;
 
     /// Discards any cached state, so that the next load starts from scratch.
     fn invalidate(&mut self);

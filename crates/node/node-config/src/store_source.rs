@@ -10,12 +10,10 @@ use node_base::state::active_config::Canaries;
 use node_base::state::images::{ImageStream, VerifiedImage};
 use node_base::state::info::NodeInfo;
 use node_base::state::store::StoreHandle;
-use proxy_config::compiled::Edition;
 use store_mvcc::Image;
 use tokio::sync::watch;
 
 use crate::cache::ConfigCache;
-use crate::edition;
 use crate::plugins::cache::ModuleCache;
 use crate::source::{ConfigSource, ConfigUpdate, LoadedConfig};
 use crate::staging::record::{self, Current};
@@ -37,7 +35,6 @@ pub struct StoreSource {
     images: Option<ImageStream>,
     /// The active roll-out in the last image.
     rollout: Option<Current>,
-    first_edition: Edition,
 }
 
 impl StoreSource {
@@ -57,7 +54,6 @@ impl StoreSource {
             has_diverged: false,
             images: None,
             rollout: None,
-            first_edition: Edition::default(),
         }
     }
 
@@ -95,7 +91,6 @@ impl ConfigSource for StoreSource {
             self.rollout = None;
         }
         record::refresh(&mut self.rollout, &image);
-        self.first_edition = edition::first(&image);
         let (cache, node) = (self.cache.clone(), self.info.options.name.clone());
         let awaited = self.rollout.as_ref();
         let awaited = awaited.filter(|it| it.is_waiting(&node));
@@ -107,10 +102,6 @@ impl ConfigSource for StoreSource {
             canaries: Canaries::Of(staged.map(Current::canaries).unwrap_or_default()),
             load: Box::new(move || load(&cache, &image, &node)),
         }
-    }
-
-    fn first_edition(&self) -> Edition {
-        self.first_edition
     }
 
     fn invalidate(&mut self) {
@@ -180,6 +171,7 @@ mod tests {
             [(key.into(), value.into())].into()
         };
         let mut store = Recorder::default();
+        crate::migration::record_new_mesh(&mut store.machine);
         store.set(&only("old"));
         let before = store.machine.image();
         store.set(&only("new"));

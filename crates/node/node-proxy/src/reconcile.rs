@@ -12,13 +12,12 @@ use model::{ConfigRevision, MeshId};
 use node_base::state::active_config::{ActiveConfig, Canaries, ListenerStatus};
 use node_base::state::hold::RESOURCE;
 use node_base::state::phase::{Phase, PhaseHandle};
-use node_config::edition;
 use node_config::persist::{self, DisplacedConfig};
 use node_config::safety::digest::ContentDigest;
 use node_config::safety::restrictions::Restrictions;
 use node_config::safety::supervisor::ConfigSupervisor;
 use node_config::source::{ConfigSource, ConfigUpdate, LoadedConfig};
-use proxy_config::compiled::{Edition, TargetNode};
+use proxy_config::compiled::TargetNode;
 use proxy_config::{Compiled, compile};
 use proxy_dns::DnsDiscovery;
 use proxy_secrets::PrivateKeys;
@@ -142,9 +141,8 @@ impl Reconciler {
         if previous.mesh_id != update.mesh_id {
             source.invalidate();
         }
-        let first_edition = source.first_edition();
         let result = self
-            .apply(update, first_edition, source.stamp(), &previous, withheld)
+            .apply(update, source.stamp(), &previous, withheld)
             .await;
         if result.is_err() {
             source.invalidate();
@@ -157,7 +155,6 @@ impl Reconciler {
     async fn apply(
         &self,
         update: ConfigUpdate,
-        first_edition: Edition,
         stamp: Option<u64>,
         previous: &Arc<ActiveConfig>,
         withheld: &mut Withheld,
@@ -198,7 +195,6 @@ impl Reconciler {
             return Ok(());
         }
         let compiled = self.compile(config, previous).await?;
-        let compiled = compiled.with_first_edition(first_edition);
         (withheld.displaced).take_if(|it| it.mesh_id != mesh_id || it.revision() <= revision);
         self.activate(compiled, mesh_id, false, canaries, stamp)
             .await;
@@ -311,7 +307,6 @@ impl Reconciler {
 
         let (old, new) = (&previous.compiled.config, &compiled.config);
         dns::resolve_added(&self.dns, old, new).await;
-        edition::activate(new.edition());
         let listeners = self.proxy.apply(Arc::clone(new)).await;
         dns::forget_removed(&self.dns, old, new);
 

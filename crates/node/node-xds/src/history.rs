@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use model::ConfigRevision;
 use node_base::state::store::StoreHandle;
-use node_config::edition;
-use node_config::history::config_at;
-use proxy_config::{ConfigSet, SelectorTerms, compile_in};
+use node_config::migration::config_at;
+use proxy_config::{SelectorTerms, compile};
 use store_mvcc::Image;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
@@ -80,8 +79,7 @@ impl ClusterHistory {
         if let Some(clusters) = cached.and_then(|it| it.clusters.get(&profile.key(&it.selectors))) {
             return Some(clusters.clone());
         }
-        let values = config_at(image, revision).ok()?;
-        let set = ConfigSet::from_pairs(values.iter().map(|(key, value)| (key, value, 0)));
+        let set = config_at(image, revision).ok()?;
         if cached.is_none() {
             let mut selectors = SelectorTerms::default();
             selectors.advance(&set);
@@ -94,7 +92,7 @@ impl ClusterHistory {
         }
         let version = cache.iter_mut().find(|it| it.revision == revision)?;
         let key = profile.key(&version.selectors);
-        let compiled = compile_in(edition::first(image), &set, &profile.target(), revision);
+        let compiled = compile(&set, &profile.target(), None, revision);
         let credentials: &dyn Credentials = &self.credentials.for_client(&compiled);
         let credentials = key.is_authenticated.then_some(credentials);
         let translation = Translator::new(key.flavor).translate(&compiled.config, credentials);

@@ -69,7 +69,6 @@ impl View {
             Some(checked) => checked.compile(&target, previous.as_ref(), revision),
             None => compile(own.applied(), &target, previous.as_ref(), revision),
         };
-        let compiled = compiled.with_first_edition(own.config.first_edition);
         let previous = previous.map(|it| it.config).unwrap_or_default();
         let clusters = &compiled.config.clusters;
         let changes = clusters.changed_since(&previous.clusters);

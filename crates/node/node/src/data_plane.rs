@@ -10,9 +10,9 @@ use mesh_identity::CredentialsDir;
 use node_base::options::NodeOptions;
 use node_base::state::active_config::ActiveConfig;
 use node_base::state::event_log::EventLog;
+use node_config::persist;
 use node_config::plugins::cache::ModuleCache;
 use node_config::safety::supervisor::ConfigSupervisor;
-use node_config::{edition, persist};
 use node_mesh::reports::{LocalReports, Replayer, TrafficLog};
 use node_proxy::acme::local::LocalCertificates;
 use node_proxy::discovery::dns;
@@ -170,7 +170,6 @@ fn filter_context(options: &NodeOptions, gossip_keys: &KeyRing, keys: &DataKeys)
 /// Serves the last-known-good config.
 async fn resume(proxy: &ProxyServer, active: &mut ActiveConfig) {
     let config = Arc::clone(&active.compiled.config);
-    edition::activate(config.edition());
     active.set_listeners(listener_statuses(proxy.resume(config).await));
     active.log_failed_listeners();
     let (revision, listeners) = (active.revision(), active.listeners.len());

@@ -17,6 +17,7 @@ use node_agents::feed::Feed;
 use node_api::ports::CONTROL_MESSAGES;
 use node_base::audit::record_membership;
 use node_base::state::phase::PhaseHandle;
+use node_config::migrator::Migrator;
 use node_config::plugins::collector::Collector;
 use node_config::store_source::StoreSource;
 use node_config::{persist, safety};
@@ -133,7 +134,7 @@ pub(crate) fn start_store_server(node: &Node, store: &Store, server: &StoreServe
     );
 }
 
-/// Starts the task that advances roll-outs while this server leads.
+/// Starts the tasks that advance roll-outs and migrate the config while this server leads.
 pub(crate) fn start_rollouts(node: &Node, server: &StoreServer, status: StatusHandle) {
     let (keys, limits) = (&node.data_plane.data_keys, &node.info.options.limits);
     let driver = Driver {
@@ -149,6 +150,12 @@ pub(crate) fn start_rollouts(node: &Node, server: &StoreServer, status: StatusHa
         },
     };
     node.tasks.spawn("roll-outs", driver.run());
+    let migrator = Migrator {
+        server: server.clone(),
+        limits: limits.clone(),
+        peers: node.gossip.peers(),
+    };
+    node.tasks.spawn("config migration", migrator.run());
 }
 
 /// Stores the sessions of this server's `oidc` filters, and returns the service for those of agents.

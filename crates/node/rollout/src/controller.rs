@@ -104,8 +104,6 @@ impl Controller {
         }
         if !is_last {
             next.end_watch("a later change has been made");
-        } else if !stored.change.reverts_late {
-            next.end_watch("that needs edition v0.4");
         }
         (next != *stored).then_some(next)
     }

@@ -7,7 +7,7 @@ use model::NodeName;
 
 use crate::coverage::Candidate;
 use crate::observation::Node;
-use crate::policy::{Policy, Selector, StageSize};
+use crate::policy::{Policy, StageSize};
 use crate::record::Rollout;
 use crate::stage::Stage;
 use crate::text::Plain;
@@ -27,7 +27,7 @@ pub(crate) fn plan(
 ) -> Vec<Stage> {
     let policy = &rollout.policy;
     let mut staged: BTreeSet<&NodeName> = rollout.staged_nodes().collect();
-    let candidates = rank(candidates, &rollout.change.selectors);
+    let candidates = rank(candidates);
     let ranked = Vec::from_iter(candidates.iter().map(|it| it.node));
     let previous = rollout.stages.iter().take(rollout.stage).next_back();
     let mut next_rule = previous.map_or(0, |stage| stage.rule + 1);
@@ -137,19 +137,13 @@ fn next_trial<'a>(
 
 /// Orders nodes by how much they would reveal: affected ones with successful traffic first. A
 /// follower goes before the leader, which is needed to revert the change.
-fn rank<'a>(mut candidates: Vec<Candidate<'a>>, selectors: &[Selector]) -> Vec<Candidate<'a>> {
+fn rank<'a>(mut candidates: Vec<Candidate<'a>>) -> Vec<Candidate<'a>> {
     let busiest = candidates.iter().map(|it| it.requests).max().unwrap_or(0);
     let serving = candidates.iter().filter(|it| it.requests > 0);
     let best_share = serving.map(|it| it.error_share).fold(1.0, f64::min);
     candidates.sort_by_cached_key(|it| {
         let (node, requests) = (it.node, it.requests);
-        // A record of 0.2 has only the selectors.
-        let is_affected = [
-            it.has_healthy_instance,
-            !it.parts.is_empty(),
-            selectors.iter().any(|it| it.selects(node)),
-            it.serves,
-        ];
+        let is_affected = [it.has_healthy_instance, !it.parts.is_empty(), it.serves];
         let is_telling = requests > 0 && it.error_share <= best_share + FAILING_MARGIN;
         let is_busy = requests > 0 && requests >= busiest / BUSY_DIVISOR;
         let value = (

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::baseline::Baseline;
 use crate::clock::Checkpoint;
 use crate::field::Field;
-use crate::policy::{Policy, Selector};
+use crate::policy::Policy;
 use crate::scope::{Accepted, Affected, NodeSet, Scope, Suspects};
 use crate::series::Series;
 use crate::stage::{Stage, StageState};
@@ -112,8 +112,6 @@ pub struct Change {
     pub message: String,
     /// The time for confirming it once it runs everywhere.
     pub confirm_within_ms: Option<u64>,
-    /// The nodes that it affects; empty if it affects all.
-    pub selectors: Vec<Selector>,
     /// The virtual hosts that it affects; empty if it may affect any traffic. Only requests to
     /// these count towards the policy's minimum.
     pub hosts: BTreeSet<String>,
@@ -128,7 +126,7 @@ pub struct Change {
     pub accepted: Vec<Accepted>,
     /// The late harm that it can cause.
     pub suspects: Suspects,
-    /// Whether the mesh's edition reverts it for such harm.
+    /// Always written as `true`. Without it, a leader of 0.6 would only report such harm.
     pub reverts_late: bool,
 }
 

@@ -4,7 +4,6 @@
 //! URLs never use it: a proxy could read, cache or replace a key set or an authorization decision.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
 use base64::Engine as _;
@@ -22,8 +21,7 @@ use crate::no_proxy::NoProxy;
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 100;
 
-static INSTALLED: OnceLock<(HttpsProxy, ProxyUse)> = OnceLock::new();
-static IS_ACTIVE: AtomicBool = AtomicBool::new(false);
+static INSTALLED: OnceLock<HttpsProxy> = OnceLock::new();
 
 /// A forward proxy. It is displayed without its credentials.
 pub struct HttpsProxy {
@@ -33,15 +31,6 @@ pub struct HttpsProxy {
     /// For the scheme `Basic`, in base64.
     credentials: Option<String>,
     exempt: NoProxy,
-}
-
-/// When an installed proxy is used.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ProxyUse {
-    /// The operator has asked for it.
-    Explicit,
-    /// It was found in the environment, and waits for [`HttpsProxy::allow_inherited`].
-    Inherited,
 }
 
 /// Why a proxy's URL is invalid. It never quotes the URL, which may have a password.
@@ -89,29 +78,18 @@ impl HttpsProxy {
     }
 
     /// Makes this the proxy of the process. Only the first call has an effect.
-    pub fn install(self, usage: ProxyUse) {
-        if INSTALLED.set((self, usage)).is_ok() {
-            Self::allow_inherited(false);
-        }
-    }
-
-    /// Sets whether new connections use a proxy that is [`ProxyUse::Inherited`].
-    pub fn allow_inherited(is_allowed: bool) {
-        let Some((proxy, usage)) = INSTALLED.get() else {
-            return;
-        };
-        let is_active = is_allowed || *usage == ProxyUse::Explicit;
-        match (IS_ACTIVE.swap(is_active, Ordering::SeqCst), is_active) {
-            (false, true) => tracing::info!(%proxy, "calls to https URLs use a proxy"),
-            (true, false) => tracing::info!(%proxy, "calls to https URLs no longer use the proxy"),
-            _ => {}
-        }
+    pub fn install(self) {
+        INSTALLED.get_or_init(|| {
+            tracing::info!(proxy = %self, "calls to https URLs use a proxy");
+            self
+        });
     }
 
     /// The proxy for a new connection to an `https` server.
     pub(crate) fn select(host: &str, port: u16) -> Option<&'static Self> {
-        let (proxy, _) = INSTALLED.get()?;
-        (IS_ACTIVE.load(Ordering::SeqCst) && !proxy.exempt.matches(host, port)).then_some(proxy)
+        INSTALLED
+            .get()
+            .filter(|proxy| !proxy.exempt.matches(host, port))
     }
 
     /// Turns a connection to the proxy into one to `target`, which is `HOST:PORT`.

@@ -18,6 +18,6 @@ mod trust;
 
 pub use client::{Client, ClientOptions};
 pub use guard::Permits;
-pub use https_proxy::{HttpsProxy, ProxyUrlError, ProxyUse};
+pub use https_proxy::{HttpsProxy, ProxyUrlError};
 pub use message::{Error, Limits, Response, USER_AGENT};
 pub use no_proxy::NoProxy;

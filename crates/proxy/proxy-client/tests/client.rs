@@ -18,7 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use model::CaSource;
 use proxy_client::{
-    Client, ClientOptions, Error, HttpsProxy, Limits, NoProxy, ProxyUse, Response, USER_AGENT,
+    Client, ClientOptions, Error, HttpsProxy, Limits, NoProxy, Response, USER_AGENT,
 };
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -171,7 +171,7 @@ async fn tunnels_through_the_proxy_and_verifies_the_server() {
     });
     let proxy = proxy.await;
     let settings = HttpsProxy::new(&format!("a:b@127.0.0.1:{}", proxy.port), NoProxy::default());
-    settings.unwrap().install(ProxyUse::Explicit);
+    settings.unwrap().install();
     for client in [client(false, Some(&ca)), client(true, Some(&ca))] {
         assert_eq!(
             post(&client, "https://a.invalid/").await.unwrap().body,

@@ -46,7 +46,7 @@ pub use crate::policy::direct_response::DirectResponse;
 pub use crate::policy::edition::Edition;
 pub use crate::policy::error_pages::template::PageTemplate;
 pub use crate::policy::error_pages::{ErrorPage, ErrorPages};
-pub use crate::policy::files::{Candidate, Files, Maintenance, Via};
+pub use crate::policy::files::{Candidate, FileScope, Files, Maintenance, Via};
 pub use crate::policy::forwarded::{
     ForwardingPolicy, ORIGIN_HEADERS, UntrustedHeaders, is_forwarded_header, resembles,
 };

@@ -14,6 +14,7 @@
 //! | `kind` | one module per resource kind, and the trait that they implement |
 //! | `pipeline` | parse, link and compile |
 //! | [`decision`] | what happens to a request, for the proxy and for all that predicts it |
+//! | [`migration`] | rewriting config that was stored under earlier defaults |
 //! | `registration` | endpoints that register themselves in the store |
 //! | [`access_log`], [`analysis`], [`authorization`], [`compiled`], [`resource`], [`secret`], [`settings`] | re-exports for other crates |
 
@@ -26,6 +27,7 @@ pub mod decision;
 pub mod fuzz;
 mod kind;
 mod matching;
+pub mod migration;
 mod pipeline;
 mod policy;
 mod registration;
@@ -47,9 +49,7 @@ pub use matching::headers::{Headers, TextHeaders, first_scheme};
 pub use matching::value::{HeaderCondition, QueryCondition, ValueCondition};
 pub use pipeline::compile::boundary::Boundary;
 pub use pipeline::compile::warnings::{DnsNames, Environment, KnownNode};
-pub use pipeline::compile::{
-    Compiled, RESOURCES_MAX, Validated, compile, compile_in, validate_config,
-};
+pub use pipeline::compile::{Compiled, RESOURCES_MAX, Validated, compile, validate_config};
 pub use pipeline::diff::{ListenerDiff, diff};
 pub use pipeline::parse::from_file::ReadFile;
 pub use pipeline::parse::put::parse_put;
@@ -57,7 +57,7 @@ pub use pipeline::parse::{parse_documents, parse_manifests, parse_sources, parse
 pub use pipeline::schema::{JSON_SCHEMA, json_schema};
 pub use pipeline::selection::{NodeClass, Selection, SelectorTerms};
 pub use pipeline::set::{Change, ConfigSet};
-pub use pipeline::since::{newer_addresses, newer_than};
+pub use pipeline::since::newer_than;
 pub use policy::headers::template::{HeaderTemplate, Variable};
 pub use policy::headers::{HeaderChange, HeaderChanges};
 pub use policy::rewrite::substitution::{RewriteError, SearchPattern, TemplateText};

@@ -27,7 +27,6 @@ use crate::api::request::Request;
 use crate::headers::{add_vary, list_items};
 use crate::node::NodeContext;
 
-pub(crate) const NO_PRIVATE_NETWORK: &str = "private network not allowed";
 const REQUEST_PRIVATE_NETWORK: &str = "access-control-request-private-network";
 const ALLOW_PRIVATE_NETWORK: &str = "access-control-allow-private-network";
 const PREFLIGHT_VARY: &str = "Origin, Access-Control-Request-Method, \
@@ -213,7 +212,7 @@ pub(crate) fn check_preflight<'a>(
     let private_network = request.get(REQUEST_PRIVATE_NETWORK);
     let private_network = private_network.filter(|value| *value == "true");
     if private_network.is_some() && !settings.private_network {
-        return Err(NO_PRIVATE_NETWORK);
+        return Err("private network not allowed");
     }
     Ok(Preflight {
         origin,

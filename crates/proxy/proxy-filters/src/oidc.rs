@@ -332,7 +332,7 @@ impl Filter for OidcFilter {
         let is_own =
             request.path() == settings.callback_path || request.path() == settings.logout_path;
         match self.worker.authenticate(request) {
-            Ok(user) if !is_own && user.is_current(settings.max_stale(request.edition())) => {
+            Ok(user) if !is_own && user.is_current(settings.max_stale) => {
                 self.worker.allow(request, &user, user.result())
             }
             user => Decision::Wait(Box::pin(self.decide(request, user))),
@@ -379,7 +379,7 @@ impl OidcFilter {
         user: Result<Rc<User>, &'static str>,
     ) -> Decision<'a> {
         let (worker, sessions) = (&self.worker, &self.worker.shared.sessions);
-        let max_stale = sessions.settings.max_stale(request.edition());
+        let max_stale = sessions.settings.max_stale;
         let flow = Flow {
             sessions,
             cookies: worker.cookies(request),

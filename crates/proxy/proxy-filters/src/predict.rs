@@ -101,9 +101,7 @@ impl<'c> Prediction<'c> {
         if cors::is_preflight(request.method(), request.headers()) {
             return Some(match cors::check_preflight(settings, request.headers()) {
                 Ok(_) => Step::Reply,
-                Err(rule) => {
-                    Step::deny(403, "preflight denied by", rule == cors::NO_PRIVATE_NETWORK)
-                }
+                Err(_) => Step::deny(403, "preflight denied by"),
             });
         }
         let is_allowed = match cors::check_origin(settings, request.headers()) {
@@ -152,18 +150,7 @@ fn authorize(settings: &Authorize, seen: &Seen<'_>) -> Option<Step> {
     if settings.dry_run || policy::decide(settings, seen)?.is_none() {
         return Some(Step::Pass);
     }
-    // Skein 0.3 knew nothing about claims behind a filter that verifies tokens.
-    let mut kinds = seen.earlier.iter().map(|it| &it.kind);
-    let is_new = kinds.any(|it| matches!(it, FilterKind::Jwt(_) | FilterKind::Oidc(_)))
-        && policy::decide(
-            settings,
-            &Seen {
-                token: None,
-                ..*seen
-            },
-        )
-        .is_none();
-    Some(Step::deny(403, "denied by", is_new))
+    Some(Step::deny(403, "denied by"))
 }
 
 fn inject(settings: &Fault, seen: &Seen<'_>) -> Option<Step> {

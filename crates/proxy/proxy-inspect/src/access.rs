@@ -7,10 +7,10 @@
 mod calls;
 mod clients;
 mod comparison;
+mod defaults;
 mod examples;
 mod filters;
 mod findings;
-mod namespaces;
 mod paths;
 mod requests;
 mod sites;
@@ -19,26 +19,17 @@ mod transport;
 mod ways;
 
 use proxy_config::ConfigSet;
-use proxy_config::compiled::Edition;
 
 use findings::Findings;
 pub use findings::{Opening, STEPS_MAX};
 
-/// Like [`opened_in`], for files that are applied to a mesh whose first edition is unknown. Naming
-/// an edition for the first time counts as lowering it only if it is the oldest.
+/// What `after` allows and `before` did not. Lost protections come first, then grants. For files
+/// that are yet to be applied, `after` is the result of [`ConfigSet::keeping_defaults_of`].
 pub fn opened(before: &ConfigSet, after: &ConfigSet) -> Vec<Opening> {
-    let named = after.edition().filter(|it| *it > Edition::V0_2);
-    let after = after.keeping_defaults_of(before);
-    opened_in(named.unwrap_or(Edition::LATEST), before, &after)
-}
-
-/// What `after` allows and `before` did not, in a mesh that started with `first_edition`. Lost
-/// protections come first, then grants.
-pub fn opened_in(first_edition: Edition, before: &ConfigSet, after: &ConfigSet) -> Vec<Opening> {
     let changed = Vec::from_iter(after.changed_since(before));
     let mut findings = Findings::default();
-    namespaces::compare(first_edition, before, after, &mut findings);
-    transport::compare(first_edition, before, after, &changed, &mut findings);
+    defaults::compare(before, after, &mut findings);
+    transport::compare(before, after, &changed, &mut findings);
     calls::compare(before, after, &changed, &mut findings);
     requests::compare(before, after, &changed, &mut findings);
     findings.finish(after, &changed)

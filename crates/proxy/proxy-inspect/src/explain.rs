@@ -114,7 +114,7 @@ impl Explanation {
         let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
         let path = request.read_path(path, rules)?;
         self.path = path.normalized.to_string();
-        let forwarding = http.clients.forwarding(&config.defaults, config.edition());
+        let forwarding = http.clients.forwarding(&config.defaults);
         let received =
             TextHeaders::from_iter(request.headers.iter().cloned()).with_target(&request.path);
         let request = &request.without_untrusted_headers(forwarding);
@@ -378,11 +378,7 @@ fn trace(
         _ if is_service_call(config, request) => explanation.call_service(config, request, live),
         Err(outcome) => Err(outcome),
         Ok(listener) => {
-            explanation.listener = Some(ExplainedListener::new(
-                listener,
-                &config.defaults,
-                config.edition(),
-            ));
+            explanation.listener = Some(ExplainedListener::new(listener, &config.defaults));
             if listener.router().is_none() {
                 explanation.filters =
                     ExplainedFilter::all(listener.filters(), &RouteFilters::default());

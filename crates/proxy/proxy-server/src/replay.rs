@@ -75,7 +75,7 @@ pub(crate) fn replay(
         } else {
             &mut pending
         };
-        let failure = Failure::since_0_4(Outcome::ClientError, bucket.failure_text());
+        let failure = Failure::request(Outcome::ClientError, bucket.failure_text());
         for &(shape, weight) in &bucket.shapes {
             configs.compare(shape, |both| {
                 rows.add_differences(both, vec![both.fails(failure.clone())], weight);

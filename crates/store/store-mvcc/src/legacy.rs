@@ -6,9 +6,6 @@
 
 use model::Version;
 
-/// The first version with a config history.
-pub(crate) const HISTORY_SINCE: Version = Version { major: 0, minor: 2 };
-
 /// What apply does at one cluster version. From [`Version::FLOOR`] on, every switch is on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rules {

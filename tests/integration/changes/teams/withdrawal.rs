@@ -18,7 +18,7 @@ fn a_write_that_takes_grants_away_names_their_namespaces() {
     apply(&grants("a.blog.test"));
     let widened = apply(&grants("*.blog.test"));
     assert!(!widened.contains("loses"), "{widened}");
-    let report = apply("{kind: Defaults, edition: v0.5}");
+    let report = apply("{kind: Defaults, trusted_hops: 0}");
     for text in [
         "`shop` loses its grants of `ports`;",
         "`blog` loses its grants of `hosts`;",

@@ -2,7 +2,7 @@
 
 # Every site has these resources, unless it replaces them.
 shared:
-  Defaults/default: { edition: v0.3 }
+  Defaults/default: { edition: v0.5 }
   Listener/web: &web { bind: ":8080", protocol: http }
   Cluster/app: { endpoints: [$app] }
   VirtualHost/site: &site { domains: [site.test], routes: [{ to: app }] }
@@ -506,7 +506,8 @@ defaults:
   config:
     Defaults/default:
       <<: *timeouts
-      edition: v0.3
+      bind_ipv6: true
+      links_leave_root: true
       route_timeout: 1m
       connect_timeout: 30s
       drain_timeout: 1m
@@ -524,7 +525,6 @@ defaults:
         - { name: blog, ports: [8443], node_upstreams: [$sink], hosts: [blog.test], skip_filters: [compress] }
         - { name: tools, restricted: false }
     VirtualHost/site: { <<: *office, listeners: [web] }
-  again: [Defaults.edition]
   requests:
     - *forged
     - { <<: *forwarded, path: /a%2Fb }
@@ -675,7 +675,7 @@ segments:
 
 default-deny:
   config:
-    Defaults/default: { edition: v0.3, authorization: { default: deny, dry_run: false } }
+    Defaults/default: { authorization: { default: deny, dry_run: false } }
     Service/api: *service
   requests: [{}, *refused]
 

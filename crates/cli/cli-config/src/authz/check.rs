@@ -204,7 +204,7 @@ impl Check {
             };
         }
         let target = self.path.as_deref().unwrap_or("/");
-        let rules = ClientSettings::for_service_calls(config.edition()).url_rules(&config.defaults);
+        let rules = ClientSettings::for_service_calls().url_rules(&config.defaults);
         let path = RequestPath::new(target.split_once('?').map_or(target, |it| it.0), rules);
         let path = path.map_err(|error| {
             CommandError::usage(format!("a node would reject the path with a 400: {error}"))

@@ -360,7 +360,7 @@ pub struct Node {
     pub(super) xds_trusted_ca_file: Option<PathBuf>,
 
     /// Forward proxy for ACME, key sets, collectors and ext_authz; `env` reads HTTPS_PROXY
-    /// [default: env from edition v0.3 on, otherwise off]
+    /// [default: env]
     #[arg(long, value_name = "URL|env|off", help_heading = OUTBOUND)]
     pub(super) https_proxy: Option<String>,
 

@@ -2,14 +2,14 @@
 
 use cli_base::client::options::variable;
 use cli_base::error::CommandError;
-use proxy_client::{HttpsProxy, NoProxy, ProxyUse};
+use proxy_client::{HttpsProxy, NoProxy};
 
 use super::flags::Node;
 
 /// How a node calls `https` URLs.
 #[derive(Debug, Default)]
 pub(super) struct Outbound {
-    proxy: Option<(HttpsProxy, ProxyUse)>,
+    proxy: Option<HttpsProxy>,
     /// The variables may be meant for other programs, so an invalid one does not stop the node.
     warning: Option<String>,
 }
@@ -44,11 +44,10 @@ impl Outbound {
             Some("env") | None => ("HTTPS_PROXY", variable("HTTPS_PROXY")),
             Some(url) => ("--https-proxy", Some(url.to_owned())),
         };
-        let usage = flag.map_or(ProxyUse::Inherited, |_| ProxyUse::Explicit);
         match url.map(|url| HttpsProxy::new(&url, exempt)) {
             None => Ok(Self::default()),
             Some(Ok(proxy)) => Ok(Self {
-                proxy: Some((proxy, usage)),
+                proxy: Some(proxy),
                 warning: invalid.map(|it| format!("ignoring entries of NO_PROXY: {it}")),
             }),
             Some(Err(error)) if flag.is_some() => Err(format!("{source}: {error}")),
@@ -64,11 +63,8 @@ impl Outbound {
         if let Some(warning) = self.warning {
             tracing::warn!("{warning}");
         }
-        if let Some((proxy, usage)) = self.proxy {
-            if usage == ProxyUse::Inherited {
-                tracing::info!(%proxy, "HTTPS_PROXY applies with edition v0.3, or --https-proxy env");
-            }
-            proxy.install(usage);
+        if let Some(proxy) = self.proxy {
+            proxy.install();
         }
     }
 }
@@ -85,12 +81,12 @@ mod tests {
             })
         };
         let chosen = |flag| {
-            let (proxy, usage) = resolve(flag, "a:1").unwrap().proxy?;
-            Some(format!("{proxy} {usage:?}"))
+            let proxy = resolve(flag, "a:1").unwrap().proxy?;
+            Some(proxy.to_string())
         };
-        assert_eq!(chosen(None).unwrap(), "a:1 Inherited");
-        assert_eq!(chosen(Some("env")).unwrap(), "a:1 Explicit");
-        assert_eq!(chosen(Some("b:2")).unwrap(), "b:2 Explicit");
+        assert_eq!(chosen(None).unwrap(), "a:1");
+        assert_eq!(chosen(Some("env")).unwrap(), "a:1");
+        assert_eq!(chosen(Some("b:2")).unwrap(), "b:2");
         assert_eq!(chosen(Some("off")), None);
 
         let url = "socks5://ann:secret@a:1";

@@ -1,7 +1,6 @@
 //! `skein serve`: runs a standalone node, and applies the resources of one site to it.
 
 mod checks;
-mod edition;
 mod ownership;
 mod readiness;
 mod site;
@@ -161,8 +160,7 @@ async fn publish(site: Site, node: NodeOptions) -> Result<(), CommandError> {
     let resources = site.resources(Variant::LATEST)?;
     let session = Box::pin(own_session::open(&node)).await?;
     let mut record = ServeRecord::load(&node.data_dir)?.unwrap_or_else(ServeRecord::founding);
-    let edition = Box::pin(edition::upgrade(&session, &record, &mut output)).await?;
-    let revision = Box::pin(ownership::apply(&session, &site, edition, &mut output)).await?;
+    let revision = Box::pin(ownership::apply(&session, &site, &mut output)).await?;
     record.set_files_roots(&node.files_roots);
     record.save(&node.data_dir)?;
     if let Some(gate) = &node.config_gate {

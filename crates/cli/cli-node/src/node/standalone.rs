@@ -31,9 +31,6 @@ pub(super) struct ServeRecord {
     /// The other allowed directories. Skein 0.4 reads only the first.
     #[serde(default)]
     more_files_roots: Vec<PathBuf>,
-    /// The mesh started with edition v0.5, so its Defaults need not name that.
-    #[serde(default)]
-    pub(super) has_edition_v0_5: bool,
 }
 
 impl ServeRecord {
@@ -42,7 +39,6 @@ impl ServeRecord {
             is_standalone: true,
             files_root: None,
             more_files_roots: Vec::new(),
-            has_edition_v0_5: true,
         }
     }
 

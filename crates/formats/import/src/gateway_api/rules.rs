@@ -72,7 +72,7 @@ pub(super) fn read<'a>(
     let usage = usage(route, is_mesh);
     if !is_mesh && !usage.is_http2 {
         let text = "the API leaves some defaults open: WebSockets are allowed, and without \
-                    `timeouts` a response must start within Skein's `route_timeout` (15s)";
+                    `timeouts` a response must start within Skein's `route_timeout` (5m)";
         spec.differs(Behavior, text);
     }
     let mut rules = Vec::new();

@@ -34,7 +34,7 @@ pub(crate) fn guarantees(
     config: &CompiledConfig,
 ) -> Value {
     let defaults = &config.defaults;
-    let forwarding = http.clients.forwarding(defaults, config.edition());
+    let forwarding = http.clients.forwarding(defaults);
     let proxy_protocol = listener.proxy_protocol.as_ref().map(|policy| {
         let trusted = policy.trusted.as_ref();
         json!({
@@ -50,7 +50,7 @@ pub(crate) fn guarantees(
         "trusted_hops": forwarding.hops,
         "escaped_slashes": http.clients.escaped_slashes(defaults),
     });
-    // Otherwise the routes keep the name that a 0.2 server gives them.
+    // Otherwise the routes keep the name that a 0.6 server gives them.
     if forwarding.removes_untrusted || forwarding.proxies.is_some() {
         let proxies =
             (forwarding.proxies).map(|it| Value::from_iter(it.networks().iter().map(cidr)));
@@ -88,7 +88,7 @@ pub(super) fn chains(
         });
         json!({"filter_chain_match": peers.matches, "filters": [filter]})
     };
-    let policy = http.clients.forwarding(&config.defaults, config.edition());
+    let policy = http.clients.forwarding(&config.defaults);
     forwarded::peers(policy).into_iter().map(chain).collect()
 }
 

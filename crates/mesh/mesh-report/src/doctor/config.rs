@@ -1,4 +1,4 @@
-//! The checks of the config: what the nodes run, roll-outs, and the edition.
+//! The checks of the config: what the nodes run, roll-outs, and the migration.
 
 use model::Version;
 
@@ -96,7 +96,8 @@ pub(super) fn rollouts(facts: &Facts) -> Check {
     check
 }
 
-/// Only a recommendation, and only when no node would be left behind by the switch.
+/// Only a note, because every node migrates the config itself. An upgrade is still in progress
+/// while a node is older.
 pub(super) fn defaults(facts: &Facts) -> Check {
     let mut check = Check::new("defaults");
     let is_upgraded = |node: &NodeFacts| {
@@ -104,11 +105,10 @@ pub(super) fn defaults(facts: &Facts) -> Check {
             .parse()
             .is_ok_and(|it: Version| it >= Version::CURRENT)
     };
-    let advice = facts
-        .outdated_defaults
-        .as_ref()
-        .and_then(|it| it.split_once("; "));
-    if let Some((message, remedy)) = advice.filter(|_| facts.nodes.iter().all(is_upgraded)) {
+    if facts.is_migration_pending && facts.nodes.iter().all(is_upgraded) {
+        let message = "the stored config has not been migrated to the current defaults yet";
+        let remedy = "let any roll-out, its watch and any downgrade end; if this stays, the \
+                      leader's log has the cause";
         check.advise(Outcome::Ok, None, message.to_owned(), remedy);
     }
     check

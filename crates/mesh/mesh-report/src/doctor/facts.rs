@@ -36,8 +36,8 @@ pub struct Facts {
     pub mistaken_founding: Option<String>,
     /// Whether a change of the voters is in flight.
     pub is_changing_voters: bool,
-    /// Set while the mesh keeps the defaults of an earlier release, as `problem; remedy`.
-    pub outdated_defaults: Option<String>,
+    /// Whether the leader has yet to commit the migration of the config.
+    pub is_migration_pending: bool,
     /// The share of the store's quota that is used.
     pub quota_percent: u64,
     /// The size of the store in memory, with its history.

@@ -8,7 +8,7 @@ pub(super) fn check(facts: &Facts) -> Check {
     let mut check = Check::new("namespaces");
     for error in &facts.boundary_errors {
         let (problem, remedy) = error.split_once("; ").unwrap_or((error, "change it"));
-        let message = format!("edition v0.5 refuses this from a team: {problem}");
+        let message = format!("a team could not apply this again: {problem}");
         check.advise(Outcome::Warning, None, message, remedy);
     }
     check

@@ -363,18 +363,16 @@ fn a_backup_must_be_recent_and_restorable() {
 }
 
 #[test]
-fn new_defaults_are_recommended_once_every_node_is_upgraded() {
+fn a_pending_migration_is_noted_once_every_node_is_upgraded() {
     let mut facts = healthy();
-    facts.outdated_defaults = Some("they are old; switch".into());
+    facts.is_migration_pending = true;
     for index in 0..3 {
         assert_eq!(config::defaults(&facts).into_findings(), []);
         facts.nodes[index].version = format!("{}.0", Version::CURRENT);
     }
     let finding = &config::defaults(&facts).into_findings()[0];
-    assert_eq!(
-        (finding.outcome, finding.remedy.as_deref()),
-        (Outcome::Ok, Some("switch"))
-    );
+    assert_eq!(finding.outcome, Outcome::Ok);
+    assert!(finding.remedy.as_ref().unwrap().contains("leader's log"));
 }
 
 /// The checks that fail for stopping n3, with a service on n2 and n3.

@@ -94,8 +94,6 @@ pub struct InstanceImpact {
 pub struct ImpactRow {
     /// Whether the traffic would still succeed.
     pub effect: Effect,
-    /// Skein 0.3 did not predict this failure, so it refuses a change only with edition v0.4.
-    pub is_new_prediction: bool,
     /// The kind of outcome under the new config.
     pub outcome: Outcome,
     /// Such as `port 8080`, `GET shop.example.com/cart` or `web → payments`. It has clients' text.

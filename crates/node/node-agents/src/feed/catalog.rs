@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use model::{ConfigRevision, ENDPOINT_PREFIX, INTERNAL_PREFIX, NodeName};
 use node_config::cache::CachedConfig;
-use node_config::edition;
+use node_config::migration;
 use node_config::staging::record::Current;
 use node_proxy::{acme, tickets};
 use node_trust::records;
-use proxy_config::compiled::Edition;
 use proxy_config::{ConfigSet, SelectorTerms, Validated};
 use store_mvcc::{Image, KeyRange, SharedKeyValue};
 
@@ -23,8 +23,10 @@ pub(super) struct Catalog {
     pub(super) sequence: u64,
     pub(super) revision: i64,
     pub(super) config_revision: ConfigRevision,
+    /// As it is stored. Each agent migrates it, so one of 0.6 gets what it can read.
     pub(super) config: ConfigSet,
-    pub(super) first_edition: Edition,
+    /// The values of [`wire::EDITION_KEY`] and [`wire::MIGRATED_KEY`].
+    pub(super) migration: [Option<Bytes>; 2],
     /// The last config that linked without errors.
     pub(super) linked: Validated,
     pub(super) terms: SelectorTerms,
@@ -105,11 +107,15 @@ impl Catalog {
         }
         if is_reload || config.config_revision != self.config_revision {
             self.read_modules(image, &config.set);
+            let sent = migration::first_edition_for_0_6(image);
+            self.migration = [
+                wire::encode_edition(sent).map(Bytes::from),
+                (sent != migration::first_edition(image)).then(Bytes::new),
+            ];
         }
         self.terms.advance(&config.set);
         self.config_revision = config.config_revision;
-        self.config = config.set.clone();
-        self.first_edition = edition::first(image);
+        self.config = config.stored.clone();
         self.linked = config.checked.clone();
     }
 

@@ -54,6 +54,7 @@ impl Server {
     fn apply(&mut self, documents: &[String]) {
         let resources = parse_documents("test", &documents.join("\n---\n")).unwrap();
         self.config.set = ConfigSet::from_iter(resources);
+        self.config.stored = self.config.set.clone();
         self.config.config_revision.0 += 1;
         self.publish();
     }
@@ -142,7 +143,9 @@ impl Agent {
         let mut changes = Vec::new();
         while let Some(page) = self.pages.next() {
             for entry in page.entries {
-                changes.push(format!("+{}", short(&entry.key)));
+                if entry.key != wire::EDITION_KEY {
+                    changes.push(format!("+{}", short(&entry.key)));
+                }
                 self.held.insert(entry.key, entry.value);
             }
             for key in page.deleted {

@@ -10,7 +10,7 @@ use proxy_config::{Compiled, Kind, NodeClass, Selection};
 
 use crate::feed::catalog::Catalog;
 use crate::feed::entry::{Entries, Entry, below, changes, set};
-use crate::wire::{self, CANARIES_KEY, EDITION_KEY, Section};
+use crate::wire::{CANARIES_KEY, EDITION_KEY, MIGRATED_KEY, Section};
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -67,10 +67,12 @@ impl View {
     }
 
     fn update_config(&mut self, before: &Self) {
-        if self.catalog.first_edition != before.catalog.first_edition {
-            let value = wire::encode_edition(self.catalog.first_edition);
-            let entry = value.map(|value| Entry::plain(value.into(), 0));
-            set(&mut self.entries, &EDITION_KEY.into(), entry);
+        if self.catalog.migration != before.catalog.migration {
+            let values = self.catalog.migration.clone();
+            for (key, value) in [EDITION_KEY, MIGRATED_KEY].into_iter().zip(values) {
+                let entry = value.map(|value| Entry::plain(value, 0));
+                set(&mut self.entries, &key.into(), entry);
+            }
         }
         let staged = self
             .catalog

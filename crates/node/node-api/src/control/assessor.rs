@@ -8,19 +8,18 @@ use control_api::v1;
 use mesh_identity::Role;
 use mesh_report::impact::{Assessment, AssessmentResult, Impact, Replays};
 use mesh_report::report::ImpactRow;
-use model::{ConfigRevision, Version};
+use model::ConfigRevision;
 use node_agents::feed;
 use node_base::blocking;
 use node_config::admission::DryRun;
-use node_config::edition;
 use node_config::history::{self, Access, ChangeRequest};
 use node_config::staging::{record, series};
 use node_mesh::reports::Reporters;
 use node_observe::status::handle::StatusHandle;
 use node_trust::identity::stored;
 use parking_lot::Mutex;
-use proxy_config::compiled::Edition;
-use proxy_inspect::access::{Opening, opened_in};
+use proxy_config::migration::readable_by_0_6;
+use proxy_inspect::access::{Opening, opened};
 use proxy_syntax::Diagnostic;
 use rollout::Accepted;
 use store_mvcc::{Caller, Image};
@@ -46,8 +45,6 @@ const QUICK: Budget = Budget {
 };
 /// The changed resources that an assessment names.
 const RESOURCES_MAX: usize = 10;
-/// An older leader ignores the accepted impact.
-const ACCEPTS_SINCE: Version = Version { major: 0, minor: 3 };
 
 /// Follows the names of the nodes in a preview.
 const NO_REPLAY: &str = "can replay traffic only for a caller that may write";
@@ -165,8 +162,8 @@ impl Assessor {
             share.unwrap_or(budget.time).min(budget.time),
         );
         let proposer = Proposer {
-            before: validated.before.resources().clone(),
-            after: validated.after.resources().clone(),
+            before: readable_by_0_6(validated.before.resources()),
+            after: readable_by_0_6(validated.after.resources()),
             revision_min,
             bytes_max: budget.bytes,
             deadline: start + time / 2,
@@ -212,26 +209,16 @@ impl Candidate {
                 row: opening.into(),
             }
         };
-        let first_edition = edition::first(&self.image);
-        opened_in(first_edition, before.resources(), after.resources())
+        opened(before.resources(), after.resources())
             .into_iter()
             .map(with_permissions)
             .collect()
-    }
-
-    /// The edition before the change counts too, so that a change cannot exempt itself.
-    fn is_strict(&self) -> bool {
-        let configs = [&self.validated.before, &self.validated.after];
-        configs
-            .iter()
-            .any(|it| edition::of(&self.image, it.resources()) >= Edition::V0_4)
     }
 
     fn judge(&self, replays: &Replays, acceptance: &Acceptance) -> Assessed {
         let intent = Intent {
             is_dry_run: self.is_dry_run,
             is_staged: self.validated.is_staged,
-            is_strict: self.is_strict(),
             acceptance,
         };
         let (before, after) = (
@@ -281,23 +268,7 @@ impl Candidate {
             let expected = accepted.chain(replays.intended());
             assessed.accepted =
                 series::accepted(before, after, expected.filter(|it| is_visible(it)));
-            if result == AssessmentResult::Accepted && self.image.cluster_version() < ACCEPTS_SINCE
-            {
-                assessed.warnings.push(old_leader_warning());
-            }
         }
         assessed
-    }
-}
-
-fn old_leader_warning() -> Diagnostic {
-    Diagnostic {
-        resource: String::new(),
-        path: String::new(),
-        message: format!(
-            "a leader older than {ACCEPTS_SINCE} ignores --accept-impact, and may revert the change"
-        ),
-        remedy: "finish the upgrade".to_owned(),
-        location: None,
     }
 }

@@ -16,8 +16,7 @@ use node_base::blocking;
 use node_config::admission::ConfigAdmission;
 use node_config::history::{self, Access, Delivery, MESSAGE_BYTES_MAX, Version};
 use node_trust::secrets::data_keys::DataKeys;
-use store_api::verdict::Proposed;
-use store_mvcc::{HistoryOp, Image};
+use store_mvcc::Image;
 use store_server::{StoreServer, caller_of};
 use tonic::{Request, Response, Status};
 
@@ -87,7 +86,6 @@ impl ChangeService {
         self.write(write, move |image| {
             let access = Access::new(image, &caller).within(namespace.as_deref());
             access.check_writer()?;
-            check_cluster_version(image)?;
             rollback::plan(image, &access, target)
         })
         .await
@@ -205,16 +203,12 @@ impl ChangeService {
         blocking::run(move || {
             let access = Access::new(&image, &caller).within(namespace.as_deref());
             access.check_reader()?;
-            // What was recorded before a downgrade stays readable.
-            if history::count(&image) == 0 {
-                check_cluster_version(&image)?;
-            }
             read(&image, &access).map(Response::new)
         })
         .await
     }
 
-    /// A new mesh counts as 0.1, which has no history, until its members have agreed on a version.
+    /// A new mesh counts as 0.1, which refuses the newest fields, until its members have agreed on a version.
     /// Without a leader they cannot, and the call reports that instead.
     async fn wait_for_cluster_version(&self) {
         let store = self.server.store();
@@ -224,14 +218,6 @@ impl ChangeService {
             let _ = tokio::time::timeout(FIRST_VERSION_WAIT, agreed).await;
         }
     }
-}
-
-fn check_cluster_version(image: &Image) -> Result<(), Status> {
-    if image.cluster_version() >= HistoryOp::SINCE {
-        return Ok(());
-    }
-    let text = format!("skein: {}", history::needs_upgrade(image));
-    Err(Proposed::No.mark(Status::failed_precondition(text)))
 }
 
 /// The version with this number, or the newest.

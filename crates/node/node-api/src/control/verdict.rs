@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use mesh_report::impact::{AccessRow, Impact, MergedRow, ROWS_MAX, Replays};
-use mesh_report::report::{Effect, ImpactRow};
+use mesh_report::impact::{AccessRow, Impact, ROWS_MAX, Replays};
+use mesh_report::report::ImpactRow;
 
 /// The impact that the caller has declared intended.
 #[derive(Clone, Default)]
@@ -20,8 +20,6 @@ pub(crate) struct Acceptance {
 pub(crate) struct Intent<'a> {
     pub(crate) is_dry_run: bool,
     pub(crate) is_staged: bool,
-    /// Edition v0.4 applies before or after the change.
-    pub(crate) is_strict: bool,
     pub(crate) acceptance: &'a Acceptance,
 }
 
@@ -44,12 +42,6 @@ impl Acceptance {
     }
 }
 
-impl Intent<'_> {
-    fn refuses(self, failing: &ImpactRow) -> bool {
-        self.is_strict || !failing.is_new_prediction
-    }
-}
-
 impl Verdict {
     /// Decides by all rows, including those beyond the limit of `impact`, which is the caller's view
     /// of `replays`. The caller cannot accept an impact on other namespaces.
@@ -63,47 +55,26 @@ impl Verdict {
         let visible = || opened.iter().filter(|it| it.is_visible);
         list_access(&mut impact, visible());
         let (own, hidden): (Vec<_>, Vec<_>) = replays.failing().partition(|it| is_visible(it));
-        let traffic = own.iter().map(|it| (it.id(), intent.refuses(it)));
+        let traffic = own.iter().map(|it| (it.id(), true));
         let access = visible().filter(|it| it.may_accept);
-        let access = access.map(|it| (it.row.id.clone(), intent.is_strict && !it.row.grant));
+        let access = access.map(|it| (it.row.id.clone(), !it.row.grant));
         sort_ids(&mut impact, traffic.chain(access), intent.acceptance);
-        impact.omits_unaccepted |= !intent.acceptance.all
-            && replays.omits_failures(|it| is_visible(it) && intent.refuses(it));
+        impact.omits_unaccepted |= !intent.acceptance.all && replays.omits_failures(&is_visible);
 
         let is_foreign = |it: &Opened| !it.may_accept && !it.row.grant;
         impact.opens_other_namespaces = visible().any(is_foreign);
         let refuses = |it: &Impact| {
             let is_unaccepted = !it.unaccepted.is_empty() || it.omits_unaccepted;
-            intent.is_staged && (is_unaccepted || (intent.is_strict && it.opens_other_namespaces))
+            intent.is_staged && (is_unaccepted || it.opens_other_namespaces)
         };
         let mut is_refused = refuses(&impact);
         // A change that is refused anyway is as good a probe as a dry run.
         if !intent.is_dry_run && !is_refused {
             impact.fails_other_namespaces = !hidden.is_empty();
             impact.opens_other_namespaces = opened.iter().any(is_foreign);
-            is_refused = refuses(&impact)
-                || (intent.is_staged && hidden.iter().any(|it| intent.refuses(it)));
+            is_refused = refuses(&impact) || (intent.is_staged && !hidden.is_empty());
         }
         Self { impact, is_refused }
-    }
-
-    /// Repeats opened access in the fields that a 0.3 client prints. Otherwise it would report "no
-    /// difference" next to a refusal.
-    pub(crate) fn translate_for_0_3(&mut self) {
-        let (impact, is_refused) = (&mut self.impact, self.is_refused);
-        impact.fails_other_namespaces |= is_refused && impact.opens_other_namespaces;
-        for opened in impact.access.iter().filter(|it| !it.grant) {
-            impact.rows.push(MergedRow {
-                traffic: opened.subject.clone(),
-                outcome: format!("opens access: {}", opened.text),
-                effect: match is_refused && impact.unaccepted.contains(&opened.id) {
-                    true => Effect::Fails,
-                    false => Effect::Changes,
-                },
-                ..MergedRow::default()
-            });
-        }
-        impact.rows.sort_by_key(|row| row.effect);
     }
 }
 
@@ -138,7 +109,7 @@ fn sort_ids(
 
 #[cfg(test)]
 mod tests {
-    use mesh_report::report::NodeImpact;
+    use mesh_report::report::{Effect, NodeImpact};
 
     use super::*;
 
@@ -179,7 +150,6 @@ mod tests {
         let intent = Intent {
             is_dry_run: flags.contains("dry"),
             is_staged: flags.contains("staged"),
-            is_strict: !flags.contains("v0.3"),
             acceptance: &acceptance,
         };
         let is_visible = |row: &ImpactRow| row.namespaces == ["shop"];
@@ -229,17 +199,6 @@ mod tests {
     }
 
     #[test]
-    fn an_older_edition_refuses_only_what_0_3_did() {
-        for namespace in ["shop", "bank"] {
-            let mut rows = [failing(namespace, 1)];
-            assert!(judge(&rows, &[], "staged v0.3").is_refused);
-            rows[0].is_new_prediction = true;
-            assert!(judge(&rows, &[], "staged").is_refused);
-            assert!(!judge(&rows, &[opened(namespace, 1)], "staged v0.3").is_refused);
-        }
-    }
-
-    #[test]
     fn accepting_the_listed_rows_accepts_no_others() {
         let remains = |rows: &[ImpactRow], opened: &[Opened], flags: &str| {
             let ids = Vec::from_iter(judge(rows, opened, flags).impact.unaccepted).join(" ");
@@ -254,11 +213,9 @@ mod tests {
     }
 
     #[test]
-    fn a_0_3_client_gets_a_row_for_an_opening_but_a_grant_refuses_nothing() {
+    fn an_opening_is_refused_but_a_grant_is_not() {
         let mut access = [opened("shop", 1)];
-        let mut verdict = judge(&[], &access, "staged");
-        verdict.translate_for_0_3();
-        assert!(verdict.is_refused && verdict.impact.fails());
+        assert!(judge(&[], &access, "staged").is_refused);
         access[0].row.grant = true;
         assert!(!judge(&[], &access, "staged").is_refused);
     }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use model::{ConfigRevision, MeshId};
+use proxy_config::migration::Edition;
 use proxy_config::{ConfigSet, Kind, ResourceId};
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,9 @@ pub(super) struct Undo {
     pub(super) from: ConfigRevision,
     pub(super) to: ConfigRevision,
     pub(super) replaced_unix: u64,
+    /// That of the replaced config. Skein 0.6 saved none, because it never changed.
+    #[serde(default)]
+    pub(super) first_edition: Option<Edition>,
     /// The changed keys with their previous values; `None` if a key did not exist.
     pub(super) previous: Vec<(String, Option<String>)>,
 }
@@ -43,6 +47,8 @@ pub struct KeptConfig {
     pub revision: ConfigRevision,
     /// When another config took its place; `None` for the last-known-good config.
     pub replaced_unix: Option<u64>,
+    /// The edition that the resources are migrated from; `None` for the empty config.
+    pub first_edition: Option<Edition>,
     /// The canonical JSON of each resource, by store key.
     pub resources: OrdMap<Arc<str>, Arc<str>>,
 }
@@ -53,6 +59,7 @@ impl From<LastKnownGood> for KeptConfig {
             mesh_id: saved.mesh_id,
             revision: saved.config_revision,
             replaced_unix: None,
+            first_edition: Some(saved.first_edition()),
             resources: saved.resources.into_iter().collect(),
         }
     }
@@ -72,6 +79,7 @@ pub fn load(data_dir: &Path) -> Result<Vec<KeptConfig>, LoadError> {
             continue;
         }
         (config.revision, config.replaced_unix) = (undo.to, Some(undo.replaced_unix));
+        config.first_edition = undo.first_edition.or(config.first_edition);
         for (key, value) in undo.previous {
             match value {
                 Some(value) => config.resources.insert(key.into(), value.into()),

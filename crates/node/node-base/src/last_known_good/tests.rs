@@ -28,7 +28,7 @@ fn saved(data_dir: &Path, writer: &ConfigWriter, revision: u64, ports: &[u16]) -
         .collect();
     resources.sort();
     let expected = LastKnownGood {
-        first_edition: Edition::default(),
+        first_edition: Some(Edition::V0_5),
         later_first_edition: None,
         mesh_id: MESH,
         config_revision: ConfigRevision(revision),
@@ -198,4 +198,23 @@ fn going_back_keeps_the_later_configs_and_a_lost_file_ends_the_history() {
     let undo_of_3 = dir.path().join(previous::DIRECTORY).join("2.json");
     std::fs::write(undo_of_3, "torn").unwrap();
     assert_eq!(kept_revisions(dir.path()), [3, 4]);
+}
+
+#[test]
+fn each_previous_config_keeps_the_edition_that_it_ran_with() {
+    let dir = tempfile::tempdir().unwrap();
+    let of_0_2 = LastKnownGood {
+        config_revision: ConfigRevision(1),
+        ..LastKnownGood::default()
+    };
+    write(&dir.path().join(FILE), HEADER, &of_0_2).unwrap();
+    let save = |revision, defaults: &str| {
+        let resources = ConfigSet::from_iter(parse_documents("", defaults).unwrap());
+        let writer = ConfigWriter::new(dir.path().to_owned());
+        (writer.save(&resources, None, ConfigRevision(revision))).unwrap();
+        let kept = previous::load(dir.path()).unwrap();
+        Vec::from_iter(kept.iter().map(|config| config.first_edition.unwrap()))
+    };
+    assert_eq!(save(2, "{kind: Defaults, edition: v0.5}"), [OLDEST; 2]);
+    assert_eq!(save(3, "kind: Defaults"), [CURRENT, OLDEST, OLDEST]);
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use model::{ConfigRevision, Version};
 use node_trust::secrets::data_keys::DataKeys;
-use proxy_config::compiled::{Edition, TargetNode};
+use proxy_config::compiled::TargetNode;
 use proxy_config::{Boundary, ConfigSet, RequestView, TextHeaders, parse_documents};
 use serde_json::{Value, json};
 use store_mvcc::{Command, DeleteOp, KeyRange, Machine, Proposal, PutOp, SetVersionOp};
@@ -13,7 +13,6 @@ use store_server::Admission;
 
 use super::ConfigAdmission;
 use crate::cache::ConfigCache;
-use crate::edition;
 
 const DEFAULTS: &str = "/skein/config/default/Defaults/default";
 const TEAMS: [&str; 2] = ["pay", "shop"];
@@ -65,7 +64,6 @@ impl Random {
     }
 }
 
-/// A mesh that was upgraded, so that its first edition has no boundary.
 struct Mesh {
     machine: Machine,
     admission: ConfigAdmission,
@@ -103,8 +101,7 @@ impl Mesh {
             entry
         };
         let entries = Vec::from_iter(TEAMS.iter().map(entry));
-        let defaults =
-            json!({"edition": "v0.5", "namespaces": entries[random.below(2)..], "trusted_hops": 1});
+        let defaults = json!({"namespaces": entries[random.below(2)..], "trusted_hops": 1});
         assert!(mesh.write(Command::Put(PutOp::new(DEFAULTS, defaults.to_string()))));
         mesh
     }
@@ -112,12 +109,13 @@ impl Mesh {
     /// Returns whether admission has accepted it.
     fn write(&mut self, command: Command) -> bool {
         let image = self.machine.image();
-        let Ok(command) = self.admission.admit(&image, command) else {
+        let Ok(admitted) = self.admission.admit_change(&image, command, None, u64::MAX) else {
             return false;
         };
         let proposal = Proposal {
             config_guard: Some(image.config_revision()),
-            ..Proposal::new(command)
+            history: admitted.history.map(Box::new),
+            ..Proposal::new(admitted.command)
         };
         self.machine.apply(&proposal).result.unwrap();
         true
@@ -167,7 +165,6 @@ impl Mesh {
                 }
             }
         }
-        let has_boundary = edition::of(&image, config.resources()) >= Edition::V0_5;
         for (team, other) in TEAMS.into_iter().zip(TEAMS.into_iter().rev()) {
             if node
                 .defaults
@@ -184,7 +181,7 @@ impl Mesh {
                 set.insert(resource.clone());
                 let after = config.next(&set).unwrap();
                 let errors = Boundary::new(&after, [].into()).errors(&resource, None);
-                access.extend((errors.is_empty() || !has_boundary).then_some(text));
+                access.extend(errors.is_empty().then_some(text));
             }
         }
         access

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use control_api::MUST_WAIT;
-use model::Version;
 use node_base::state::records::Change;
 use proxy_config::{ConfigSet, Kind, ResourceId};
 use rollout::Rollout;
@@ -15,9 +14,6 @@ use super::{Branch, refusal};
 use crate::history::{self, Access, ChangeRequest, Delivery, Difference};
 use crate::plugins;
 use crate::staging::record::{self, Current};
-
-/// An older server would hide the change from its proxy, and undo it with the roll-out.
-pub(super) const SINCE: Version = Version { major: 0, minor: 3 };
 
 /// A change that arrives during a roll-out, and does not end it.
 pub(super) struct Overtaking<'a> {
@@ -103,8 +99,6 @@ impl Overtaking<'_> {
         let mut ids = self.differences.iter().filter_map(Difference::id);
         if self.is_staged || needs_confirmation {
             Some("only one change at a time is staged or awaits confirmation")
-        } else if self.image.cluster_version() < SINCE {
-            Some("not every server runs version 0.3")
         } else if rollout.is_undone() && rollout.revert_error.is_none() {
             Some("that is being reverted")
         } else if !delivery.is_rollback() && ids.any(|id| id.kind == Kind::Defaults) {

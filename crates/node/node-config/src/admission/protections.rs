@@ -3,47 +3,44 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use model::{ConfigRevision, Version};
-use proxy_config::compiled::Edition;
+use model::ConfigRevision;
+use proxy_config::migration::{edition_error, edition_in, named_edition};
+use proxy_config::resource::Spec;
 use proxy_config::{ConfigSet, Kind, ResourceId, Validated};
 use proxy_syntax::Diagnostic;
 use store_mvcc::{Image, Op};
 use store_server::AdmissionError;
 
-use super::refusal;
-use crate::edition;
+use super::{refusal, reject_any};
 use crate::history::{self, ChangeRequest};
 use crate::kept::Kept;
 use crate::staging::record;
-
-/// The version that can store a withdrawal.
-const WITHDRAWAL_SINCE: Version = Version { major: 0, minor: 6 };
 
 pub(super) struct Protections<'a> {
     image: &'a Image,
     kept: Kept<'a>,
     records_withdrawals: bool,
+    is_restoring: bool,
     restored: Option<ConfigRevision>,
 }
 
 impl<'a> Protections<'a> {
-    /// `oldest` is the version of the oldest live node. The cluster version counts only servers.
-    pub(super) fn new(image: &'a Image, request: &ChangeRequest, oldest: Option<Version>) -> Self {
+    pub(super) fn new(image: &'a Image, request: &ChangeRequest) -> Self {
         let ended = request.delivery.ends_rollout();
         let ended = ended.then(|| record::current(image)).flatten();
         let mut kept = Kept::new(image, ended.as_ref().map(record::Current::version));
         let is_rollback = request.delivery.is_rollback();
-        if is_rollback || request.restored.is_some() {
-            kept = kept.without_edition();
+        let is_restoring = is_rollback || request.restored.is_some();
+        if is_restoring {
+            kept = kept.without_settings();
         }
-        let is_known = image.cluster_version() >= WITHDRAWAL_SINCE
-            && oldest.is_none_or(|it| it >= WITHDRAWAL_SINCE);
         Self {
             image,
             kept,
             restored: request.restored,
-            // No node may refuse a rollback, and the end of a roll-out restores what ran before.
-            records_withdrawals: !is_rollback || (ended.is_none() && is_known),
+            is_restoring,
+            // The end of a roll-out restores what ran before.
+            records_withdrawals: !is_rollback || ended.is_none(),
         }
     }
 
@@ -61,12 +58,16 @@ impl<'a> Protections<'a> {
 
     /// Records in the puts which namespaces lose a consent that they use. Returns whether any does.
     pub(super) fn withdraw(&self, ops: &mut [Op], [before, after]: [&Validated; 2]) -> bool {
-        if !self.records_withdrawals
-            || edition::of_next(self.image, after.resources()) < Edition::V0_5
-        {
+        if !self.records_withdrawals {
             return false;
         }
-        let withdrawals = after.withdrawals_since(before);
+        let mut withdrawals = after.withdrawals_since(before);
+        // A Service that only omits the list is refused instead. The migration may have written it.
+        withdrawals.retain(|resource| {
+            let omits_list =
+                matches!(&resource.spec, Spec::Service(spec) if spec.edge_namespaces.is_none());
+            self.is_restoring || !omits_list || !after.resources().is_covered(&resource.id())
+        });
         if withdrawals.is_empty() || self.restores_every_route(ops) {
             return false;
         }
@@ -108,107 +109,35 @@ impl<'a> Protections<'a> {
         })
     }
 
-    /// A delete cannot leave a part of the Defaults behind.
-    pub(super) fn check_delete(&self, after: &ConfigSet) -> Result<(), AdmissionError> {
+    /// Checks the Defaults of a change between two stored configs.
+    pub(super) fn check_defaults(
+        &self,
+        [before, after]: [&ConfigSet; 2],
+    ) -> Result<(), AdmissionError> {
         let id = ResourceId::defaults();
-        if after.resource(&id).is_some() || !self.kept.needs_defaults() {
-            return Ok(());
+        // A delete cannot leave a part of the Defaults behind.
+        if after.resource(&id).is_none() && self.kept.defaults().is_some() {
+            return Err(refusal(&format!(
+                "{id}: deleting it would open ports or files, or lift the restrictions of \
+                 namespaces; use `skein config delete`, which keeps those settings, or first set \
+                 them to `true` and write `restricted: false`"
+            )));
         }
-        Err(refusal(&format!(
-            "{id}: deleting it would lower the edition or lift the restrictions of namespaces; \
-             use `skein config delete`, which keeps both, or first write the lower `edition` and \
-             `restricted: false`"
-        )))
+        // An older edition that is in use stays valid until the migration has removed it.
+        let is_in_use = || {
+            let kept = self.kept.defaults();
+            [named_edition(before), kept.as_ref().and_then(edition_in)]
+                .contains(&named_edition(after))
+        };
+        let error = edition_error(after).filter(|_| !self.is_restoring && !is_in_use());
+        reject_any(error.as_slice())
     }
 }
 
-/// Gives the refusal of a downgrade a remedy that works: omitting a withdrawal keeps it.
+/// Gives the refusal of a downgrade a remedy that works: omitting one of these settings keeps it.
 pub(super) fn explain_downgrade(error: &mut Diagnostic) {
-    if error.path.starts_with("withdrawn_namespaces") {
-        error.remedy = "delete that namespace's routes to it, add the namespace to \
-                        `edge_namespaces`, and remove it again"
-            .to_owned();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use node_trust::secrets::data_keys::DataKeys;
-    use proxy_config::{parse_documents, validate_config};
-    use store_mvcc::{Command, Machine, Proposal, PutOp, SetVersionOp};
-    use store_server::Admission;
-
-    use super::*;
-    use crate::admission::ConfigAdmission;
-    use crate::cache::ConfigCache;
-    use crate::history::Delivery;
-
-    const PREVIOUS: Version = Version { major: 0, minor: 5 };
-
-    fn set_version(version: Version, downgrade: bool) -> Command {
-        Command::SetClusterVersion(SetVersionOp { version, downgrade })
-    }
-
-    fn upgraded() -> Machine {
-        let mut machine = Machine::new();
-        let upgrade = Proposal::internal(set_version(WITHDRAWAL_SINCE, false));
-        machine.apply(&upgrade).result.unwrap();
-        machine
-    }
-
-    fn cluster(fields: &str) -> String {
-        format!("{{kind: Cluster, namespace: pay, name: psp, endpoints: ['a.test:1'], {fields}}}")
-    }
-
-    fn put(document: &str) -> PutOp {
-        let resource = parse_documents("", document).unwrap().remove(0);
-        PutOp::new(resource.key(), resource.canonical_json())
-    }
-
-    #[test]
-    fn a_rollback_stores_no_withdrawal_that_an_older_agent_would_refuse() {
-        let host = "{kind: VirtualHost, namespace: shop, name: web, domains: [shop.test], \
-                    routes: [{to: pay/psp}]}";
-        let [shared, private] = ["edge_namespaces: [shop]", "edge_namespaces: []"].map(cluster);
-        let [before, after] = [&shared, &private].map(|cluster| {
-            let mut set = ConfigSet::default();
-            let text = format!("[{{kind: Defaults, edition: v0.5}}, {host}, {cluster}]");
-            for resource in parse_documents("", &text).unwrap() {
-                set.insert(resource);
-            }
-            validate_config(&set).unwrap()
-        });
-        let request = ChangeRequest {
-            delivery: Delivery::Rollback,
-            ..ChangeRequest::default()
-        };
-        let image = upgraded().image();
-        for (oldest, is_stored) in [(PREVIOUS, false), (WITHDRAWAL_SINCE, true)] {
-            let protections = Protections::new(&image, &request, Some(oldest));
-            let mut ops = [Op::Put(put(&private))];
-            assert_eq!(protections.withdraw(&mut ops, [&before, &after]), is_stored);
-        }
-    }
-
-    #[test]
-    fn a_withdrawal_blocks_a_downgrade_until_its_remedy_is_followed() {
-        let admission = ConfigAdmission::new(ConfigCache::default(), DataKeys::for_test());
-        let mut machine = upgraded();
-        let mut downgrade_after = |fields: &str| {
-            let (image, write) = (machine.image(), Command::Put(put(&cluster(fields))));
-            let proposal = Proposal {
-                config_guard: Some(image.config_revision()),
-                ..Proposal::new(admission.admit(&image, write).unwrap())
-            };
-            machine.apply(&proposal).result.unwrap();
-            admission.admit(&machine.image(), set_version(PREVIOUS, true))
-        };
-        for fields in ["withdrawn_namespaces: [shop]", "edge_namespaces: []"] {
-            let message = downgrade_after(fields).unwrap_err().message;
-            assert!(message.contains("to `edge_namespaces`"), "{message}");
-        }
-        for fields in ["edge_namespaces: [shop]", "edge_namespaces: []"] {
-            downgrade_after(fields).unwrap();
-        }
+    if matches!(&*error.path, "bind_ipv6" | "links_leave_root") {
+        error.remedy =
+            "set it to `true`, which opens what it closes, and then remove it".to_owned();
     }
 }

@@ -20,7 +20,7 @@ use crate::history::{
 };
 use crate::staging::gate::{self, Proposed};
 use crate::staging::record;
-use crate::{edition, plugins};
+use crate::{migration, plugins};
 
 /// The circumstances of one change.
 pub(super) struct Recording<'a> {
@@ -30,14 +30,11 @@ pub(super) struct Recording<'a> {
 }
 
 impl Recording<'_> {
-    /// Rejects a request that was planned from another config, or needs a newer cluster version.
+    /// Rejects a request that was planned from another config.
     pub(super) fn check_request(&self) -> Result<(), AdmissionError> {
         let (image, request) = (self.image, self.request);
         if request.base.is_some_and(|it| it != image.config_revision()) {
             return Err(refusal("the config has changed in the meantime; try again"));
-        }
-        if !self.has_history() && request.delivery != Delivery::default() {
-            return Err(refusal(&history::needs_upgrade(image)));
         }
         Ok(())
     }
@@ -48,16 +45,18 @@ impl Recording<'_> {
         command: &Command,
         branches: &[Branch],
     ) -> Result<Option<HistoryOp>, AdmissionError> {
-        let Some(success) = branches.first().filter(|_| self.has_history()) else {
+        let Some(success) = branches.first() else {
             return Ok(None);
         };
         let is_ending = self.request.delivery.ends_rollout();
+        // It needs a version for its records, even if the config stays as it is.
+        let is_migration = self.request.delivery == Delivery::Migration;
         if !is_ending && command.writes_below(MODULE_PREFIX.as_bytes()) {
             self.check_modules_of_active_rollout(branches)?;
         }
         // A delete that misses the config may still cover the history, which it must skip.
         let covers_history = command.writes_below(INTERNAL_PREFIX.as_bytes());
-        if !is_ending && !touches_config(command) && !covers_history {
+        if !is_ending && !is_migration && !touches_config(command) && !covers_history {
             return Ok(None);
         }
         // Ending a roll-out is audited, even if the config stays as it is.
@@ -70,7 +69,7 @@ impl Recording<'_> {
             .get(1)
             .map(|branch| self.version(branch, compares, false));
         Ok(Some(HistoryOp {
-            success: self.version(success, compares, ends_rollout)?,
+            success: self.version(success, compares, ends_rollout || is_migration)?,
             failure: failure.transpose()?.flatten(),
         }))
     }
@@ -107,7 +106,7 @@ impl Recording<'_> {
         Ok(Some(VersionOp {
             note: version.note().into(),
             trim_through,
-            records: edition::record_if_first(records, image).into_txn(),
+            records: migration::record(records, image, request.delivery).into_txn(),
         }))
     }
 
@@ -121,7 +120,7 @@ impl Recording<'_> {
         version: &Version,
     ) -> Result<Change, AdmissionError> {
         let (image, request) = (self.image, self.request);
-        if request.delivery.ends_rollout() {
+        if request.delivery.ends_rollout() || request.delivery == Delivery::Migration {
             return gate::admit(image, proposed);
         }
         if let Some(current) = record::current(image) {
@@ -168,10 +167,6 @@ impl Recording<'_> {
         let replaced = ConfigSet::from_pairs(replaced);
         let mut branches = branches.iter();
         branches.try_for_each(|branch| check_modules(self.image, branch, &replaced))
-    }
-
-    fn has_history(&self) -> bool {
-        self.image.cluster_version() >= HistoryOp::SINCE
     }
 }
 

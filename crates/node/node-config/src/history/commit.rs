@@ -1,11 +1,11 @@
 //! Submits a planned config change with its author and options.
 
 use store_api::verdict::Proposed;
-use store_mvcc::{Caller, Command, HistoryOp, ProposalId, TxnOp};
+use store_mvcc::{Caller, Command, ProposalId, TxnOp};
 use store_server::{CommandResponse, LeaderDeadline, StoreServer, WriteOutcome};
 use tonic::{Code, Status};
 
-use crate::history::request::{ChangeRequest, Delivery};
+use crate::history::request::ChangeRequest;
 
 /// Commits `txn`. Returns `None`, having changed nothing, if its plan is out of date: a compare
 /// failed, or the config revision is no longer the request's `base`.
@@ -20,10 +20,7 @@ pub async fn commit(
     id: Option<ProposalId>,
     deadline: LeaderDeadline,
 ) -> Result<Option<WriteOutcome>, Status> {
-    // A 0.1 leader cannot read a context. It fails safely on one that must not be dropped.
-    let has_history = server.store().image().cluster_version() >= HistoryOp::SINCE;
-    let needs_context = has_history || request.delivery != Delivery::default();
-    let context = needs_context.then(|| request.to_context());
+    let context = Some(request.to_context());
     let writer = server.writer();
     let submitted = writer.submit_change(caller, Command::Txn(txn), context, id, deadline);
     match submitted.await {

@@ -4,23 +4,12 @@ use std::time::Duration;
 
 use model::ConfigRevision;
 use serde::{Deserialize, Serialize};
-use store_mvcc::{HistoryOp, Image};
 use store_server::{AdmissionError, ChangeContext};
 
 use crate::history::author::Author;
 
 /// The longest message of a version, in bytes. A longer reason for a revert is truncated.
 pub const MESSAGE_BYTES_MAX: usize = 4096;
-
-/// The error for what cannot be done at the cluster version of `image`.
-pub fn needs_upgrade(image: &Image) -> String {
-    format!(
-        "the config history and roll-outs need every server at version {} or newer, and the \
-         cluster version is {}; finish the upgrade first",
-        HistoryOp::SINCE,
-        image.cluster_version()
-    )
-}
 
 /// How a change reaches the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +28,8 @@ pub enum Delivery {
     PartialRollback,
     /// The leader undoes a version that failed or was not confirmed.
     Revert,
+    /// The leader commits the config that the nodes already run after their own migration.
+    Migration,
 }
 
 impl Default for Delivery {
@@ -51,9 +42,9 @@ impl Default for Delivery {
 }
 
 impl Delivery {
-    /// Whether the change restores an earlier config.
+    /// Whether the change restores a config that the nodes have run.
     pub(crate) fn is_rollback(self) -> bool {
-        matches!(self, Self::Rollback | Self::PartialRollback | Self::Revert)
+        !matches!(self, Self::Default { .. } | Self::AllNow)
     }
 
     /// Whether the change ends an active roll-out.
@@ -78,7 +69,7 @@ pub struct ChangeRequest {
     /// The impact that the author has declared intended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub accepted: Vec<rollout::Accepted>,
-    /// A client made the change without `--owner`. Nodes older than 0.5 never set it.
+    /// A client made the change without `--owner`.
     pub is_manual: bool,
 }
 

@@ -51,6 +51,7 @@ pub enum Origin {
     AllNow,
     Rollback,
     Revert,
+    Migration,
     /// An ordinary write, or an origin that a newer version added.
     #[default]
     #[serde(other)]
@@ -93,6 +94,7 @@ impl Version {
                 Delivery::AllNow => Origin::AllNow,
                 Delivery::Rollback | Delivery::PartialRollback => Origin::Rollback,
                 Delivery::Revert => Origin::Revert,
+                Delivery::Migration => Origin::Migration,
             },
             is_manual: request.is_manual,
             restored: request.restored,

@@ -9,7 +9,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use model::{MODULE_PREFIX, Version};
+use model::MODULE_PREFIX;
 use proxy_config::filter::wasm::Wasm;
 use proxy_config::filter::{FilterId, FilterKind};
 use proxy_config::resource::Spec;
@@ -18,9 +18,6 @@ use proxy_syntax::Diagnostic;
 use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp};
 
 use crate::plugins::chunks;
-
-/// The first version with plugins.
-const SINCE: Version = Version { major: 0, minor: 2 };
 
 /// Checks the writes to chunks in `ops`, after which the config would be `config`.
 pub(crate) fn check_chunk_writes(image: &Image, ops: &[Op], config: &ConfigSet) -> Vec<Diagnostic> {
@@ -43,13 +40,6 @@ pub(crate) fn check_chunk_writes(image: &Image, ops: &[Op], config: &ConfigSet) 
 
 fn put_error(image: &Image, put: &PutOp, config: &ConfigSet) -> Option<Diagnostic> {
     let reject = |text: &str| Some(diagnostic(String::from_utf8_lossy(&put.key), "", text));
-    let mesh = image.cluster_version();
-    if mesh < SINCE {
-        return reject(&format!(
-            "plugins need every node at version {SINCE} or newer, and the mesh is at {mesh}; \
-             upgrade the older nodes first"
-        ));
-    }
     let Some(module) = ModuleId::of_chunk(&put.key) else {
         return reject(&format!(
             "not the key of a chunk; write {MODULE_PREFIX}NAMESPACE/SHA256/INDEX with an index of \

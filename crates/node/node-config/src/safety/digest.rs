@@ -1,6 +1,7 @@
 //! Identifies a config by its content, because re-encryption and writes that change nothing give
 //! the same config a new revision.
 
+use proxy_config::migration::CURRENT;
 use proxy_config::resource::Spec;
 use proxy_config::{ConfigSet, Resource};
 use serde_json::Value;
@@ -33,6 +34,15 @@ fn digest(resource: &Resource) -> u64 {
         return 0;
     }
     let mut json = resource.canonical_json();
+    // Nor must the commit of the migration, which only removes the old edition.
+    if let Spec::Defaults(spec) = &resource.spec
+        && spec.edition.is_some_and(|edition| edition < CURRENT)
+    {
+        let (mut spec, mut committed) = (spec.clone(), resource.clone());
+        spec.edition = None;
+        committed.spec = Spec::Defaults(spec);
+        json = committed.canonical_json();
+    }
     // A Secret's certificate determines its private key, and a fingerprint its value, whichever data
     // key seals them.
     if let Spec::Secret(spec) = &resource.spec

@@ -7,14 +7,12 @@ pub mod hold;
 use std::time::{Duration, SystemTime};
 
 use node_base::state::records::Change;
-use proxy_config::compiled::Edition;
 use proxy_config::resource::RolloutPolicySpec;
 use proxy_config::{ConfigSet, Kind, Resource, ResourceId, parse_value};
 use rollout::{Command, Policy, Rollout, State};
 use store_mvcc::Image;
 use store_server::AdmissionError;
 
-use crate::edition;
 use crate::history::Delivery;
 use crate::staging::policy::policy_of;
 use crate::staging::record::{self, Current};
@@ -39,7 +37,7 @@ pub(crate) struct Proposed<'a> {
 pub(crate) fn admit(image: &Image, change: &Proposed<'_>) -> Result<Change, AdmissionError> {
     let version = image.config_revision().0 + 1;
     let Some(current) = record::current(image) else {
-        return Ok(match start(image, version, change) {
+        return Ok(match start(version, change) {
             Some(rollout) => record::store(end_watch(image), image, &rollout),
             None if change.delivery == Delivery::Revert => revert_late(image, version, change),
             None => Change::new(),
@@ -77,17 +75,6 @@ fn stored_policy(image: &Image) -> Option<Resource> {
     parse_value(&key, image.get(key.as_bytes())?.value()).ok()
 }
 
-/// Rejects a downgrade during a roll-out, to a version that could not continue it.
-pub(crate) fn check_downgrade(image: &Image) -> Result<(), AdmissionError> {
-    record::current(image).map_or(Ok(()), |current| {
-        let message = format!(
-            "version {} is being rolled out; finish or abort that before the downgrade",
-            current.version()
-        );
-        Err(AdmissionError { message })
-    })
-}
-
 /// Ends the watch of the last roll-out, because the next one takes over.
 fn end_watch(image: &Image) -> Change {
     record::watched(image).map_or_else(Change::new, |mut watched| {
@@ -104,7 +91,7 @@ fn revert_late(image: &Image, version: u64, change: &Proposed<'_>) -> Change {
 }
 
 /// The roll-out that the change starts, if any.
-fn start(image: &Image, version: u64, change: &Proposed<'_>) -> Option<Rollout> {
+fn start(version: u64, change: &Proposed<'_>) -> Option<Rollout> {
     let Delivery::Default { confirm_within, .. } = change.delivery else {
         return None;
     };
@@ -116,7 +103,7 @@ fn start(image: &Image, version: u64, change: &Proposed<'_>) -> Option<Rollout> 
         confirm_within_ms: confirm_within.map(millis),
         accepted: change.accepted.to_vec(),
         suspects: suspects::find(change.before, change.after),
-        reverts_late: edition::of(image, change.before) >= Edition::V0_4,
+        reverts_late: true,
         ..scope::describe(change.before, change.after)
     };
     let now = record::unix_ms(change.now);
@@ -132,7 +119,9 @@ fn start(image: &Image, version: u64, change: &Proposed<'_>) -> Option<Rollout> 
 fn end(current: &Current, change: &Proposed<'_>) -> Result<Rollout, AdmissionError> {
     let rollout = &*current.rollout;
     let command = match change.delivery {
-        Delivery::Default { .. } | Delivery::PartialRollback => return Err(refusal(rollout)),
+        Delivery::Default { .. } | Delivery::PartialRollback | Delivery::Migration => {
+            return Err(refusal(rollout));
+        }
         // The decision was stored first, and keeps its reason.
         _ if rollout.is_undone() => return Ok(rollout.clone()),
         Delivery::AllNow => Command::Supersede,

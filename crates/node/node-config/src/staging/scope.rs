@@ -6,7 +6,7 @@ use proxy_config::ConfigSet;
 use proxy_inspect::fields;
 use proxy_inspect::fields::{Check, Class, Traffic};
 use proxy_inspect::scope::{Reach, Scope, TrafficPart};
-use rollout::{Affected, Change, Exercise, Field, NodeSet, Selector, Series};
+use rollout::{Affected, Change, Exercise, Field, NodeSet, Series};
 
 use crate::staging::policy::selector;
 use crate::staging::series;
@@ -105,10 +105,9 @@ fn describe_traffic(mut scope: Scope, before: &ConfigSet, after: &ConfigSet) -> 
             continue;
         }
         let affected = affected(&scope, before, after);
-        let direct = || affected.iter().filter(|it| !it.is_indirect);
+        let direct = affected.iter().filter(|it| !it.is_indirect);
         let change = Change {
-            selectors: selectors(direct()).unwrap_or_default(),
-            hosts: hosts(direct()).unwrap_or_default(),
+            hosts: hosts(direct).unwrap_or_default(),
             affected: Some(affected),
             ..Change::default()
         };
@@ -158,19 +157,7 @@ fn affected(scope: &Scope, before: &ConfigSet, after: &ConfigSet) -> Vec<Affecte
     all.into_values().collect()
 }
 
-/// For a 0.2 leader: a superset of the affected nodes; `None` for all.
-fn selectors<'a>(affected: impl Iterator<Item = &'a Affected>) -> Option<Vec<Selector>> {
-    let mut distinct = Vec::new();
-    for set in affected.flat_map(|it| &it.nodes) {
-        let selector = set.all.last()?;
-        if !distinct.contains(selector) {
-            distinct.push(selector.clone());
-        }
-    }
-    Some(distinct)
-}
-
-/// For a 0.2 leader: the hosts of the changed routes; `None` if anything else changes.
+/// The hosts of the changed routes; `None` if anything else changes.
 fn hosts<'a>(affected: impl Iterator<Item = &'a Affected>) -> Option<BTreeSet<String>> {
     let host = |it: &Affected| match &it.series {
         Series::Route { host, .. } => Some(host.clone()),
@@ -182,6 +169,7 @@ fn hosts<'a>(affected: impl Iterator<Item = &'a Affected>) -> Option<BTreeSet<St
 #[cfg(test)]
 mod tests {
     use proxy_config::parse_documents;
+    use rollout::Selector;
 
     use super::*;
 
@@ -215,10 +203,9 @@ mod tests {
             let affected = change.affected.unwrap();
             assert_eq!((affected.len(), &affected[0].series), (count, &first));
             assert_eq!(
-                change.selectors,
+                affected[0].nodes[0].all,
                 [Selector::Names(["n1".parse().unwrap()].into())]
             );
-            assert_eq!(affected[0].nodes[0].all, change.selectors);
         }
     }
 }

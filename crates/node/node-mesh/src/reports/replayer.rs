@@ -7,6 +7,7 @@ use mesh_report::report::{InstanceSettings, NodeImpact, Proposal};
 use node_base::blocking;
 use node_base::state::active_config::ActiveConfig;
 use proxy_config::compiled::TargetNode;
+use proxy_config::migration::{migrate, source_edition};
 use proxy_config::{Change, Compiled, compile};
 use proxy_server::ProxyServer;
 use tokio::sync::{Semaphore, watch};
@@ -102,6 +103,7 @@ fn proposed(
         value: value.as_deref().map(str::as_bytes),
         mod_revision: 0,
     }));
+    let resources = migrate(&resources, source_edition(running.applied()));
     let revision = running.config.config_revision;
     let compiled = compile(&resources, target, Some(running), revision);
     // A rejected resource keeps its previous version, and so would seem to have no impact.

@@ -18,6 +18,7 @@ use node_base::state::active_config::ActiveConfig;
 use node_mesh::reports::ReportPart;
 use parking_lot::Mutex;
 use proxy_config::compiled::CompiledConfig;
+use proxy_config::migration::{migrate, source_edition};
 use proxy_config::{Change, ConfigSet, DnsName, compile};
 use proxy_dns::DnsDiscovery;
 use proxy_secrets::PrivateKeys;
@@ -166,13 +167,9 @@ fn undo(current: &ConfigSet, revision: ConfigRevision, kept: &[KeptConfig]) -> O
     let before = &earlier.into_iter().max_by_key(|it| it.revision)?.resources;
     let Some(after) = later.into_iter().min_by_key(|it| it.revision) else {
         // The change is not saved yet.
-        return Some(
-            current.replaced(
-                before
-                    .iter()
-                    .map(|(key, json)| (key.as_bytes(), json.as_bytes(), 0)),
-            ),
-        );
+        let pairs = before.iter();
+        let pairs = pairs.map(|(key, json)| (key.as_bytes(), json.as_bytes(), 0));
+        return Some(migrate(&current.replaced(pairs), source_edition(current)));
     };
     let mut undone = current.clone();
     undone.apply(after.resources.diff(before).map(|item| {
@@ -189,7 +186,7 @@ fn undo(current: &ConfigSet, revision: ConfigRevision, kept: &[KeptConfig]) -> O
             mod_revision: 0,
         }
     }));
-    Some(undone)
+    Some(migrate(&undone, source_edition(current)))
 }
 
 struct Network(Arc<DnsDiscovery>);

@@ -23,7 +23,7 @@ use node_services::problems::Problems;
 use node_trust::identity::local::LocalIdentity;
 use parking_lot::Mutex;
 use proxy_dns::DnsDiscovery;
-use proxy_server::{ClusterError, FileRoots, FilterError, RootError, WorkerLiveness, WorkerState};
+use proxy_server::{ClusterError, FileRoots, FilterError, WorkerLiveness, WorkerState};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Role, Store};
 use tokio::sync::watch;
@@ -123,7 +123,7 @@ impl StatusHandle {
             },
             refused_count: refused.len(),
             refused,
-            warnings: self.warnings(&active),
+            warnings: self.warnings(),
             listeners: active.listeners.iter().map(metadata::listener).collect(),
             listener_count: active.listeners.len(),
             store_fault: self.store_error(),
@@ -282,7 +282,9 @@ impl StatusHandle {
         let hold = active.hold.map(|it| it.refusal(active.revision()));
         let refused = hold.into_iter().chain(rejected);
         let roots = self
-            .root_errors(active)
+            .sources
+            .file_roots
+            .errors()
             .into_iter()
             .filter(|it| it.is_refusal);
         let roots = roots.map(|it| RefusedResource {
@@ -296,14 +298,9 @@ impl StatusHandle {
             .collect()
     }
 
-    fn root_errors(&self, active: &ActiveConfig) -> Vec<RootError> {
-        let edition = active.compiled.config.edition();
-        self.sources.file_roots.errors(edition)
-    }
-
     /// A lost log, invalid registrations and containers, names that fail to resolve, unusable roots,
     /// and unreachable endpoints.
-    fn warnings(&self, active: &ActiveConfig) -> Vec<Warning> {
+    fn warnings(&self) -> Vec<Warning> {
         let lost_log = self.sources.store.get().filter(Store::has_lost_log);
         let lost_log = lost_log.map(|_| Warning {
             about: LOST_LOG_WARNING.to_owned(),
@@ -319,7 +316,9 @@ impl StatusHandle {
                 fault,
             });
         let roots = self
-            .root_errors(active)
+            .sources
+            .file_roots
+            .errors()
             .into_iter()
             .filter(|it| !it.is_refusal);
         let roots = roots.map(|it| Warning {

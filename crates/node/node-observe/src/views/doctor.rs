@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 use control_api::v1;
 use mesh_report::doctor::{Examination, Facts, examine, examine_stop};
 use mesh_report::view::{Doctor, Origin, Outcome, ViewError, Xds};
-use node_config::boundary;
+use node_config::{boundary, migration};
 use node_mesh::reports::Fetched;
-use proxy_config::compiled::Edition;
 use proxy_syntax::Diagnostic;
 
 use crate::views::cache::Cached;
@@ -93,14 +92,8 @@ pub(super) fn build(
 ) -> Doctor {
     // Not the query's context, which is older than the measurements.
     let context = Context::new(sources);
-    let advice = |it| {
-        format!(
-            "the mesh keeps the defaults of {it}; {}",
-            Edition::UPGRADE_ADVICE
-        )
-    };
     let facts = Facts {
-        outdated_defaults: outdated_edition(&context).map(advice),
+        is_migration_pending: context.image.as_ref().is_some_and(migration::is_pending),
         uncovered_domains: survey::uncovered_domains(&context),
         boundary_errors: Vec::from_iter(boundary_errors(&context).iter().map(ToString::to_string)),
         ..survey::facts(sources, &context, measured, xds)
@@ -128,12 +121,6 @@ pub(super) fn build(
         problems,
         can_stop: stopping.map(|_| outcome != Outcome::Failure),
     }
-}
-
-/// The mesh's edition, if there is a later one to switch to.
-fn outdated_edition(context: &Context) -> Option<Edition> {
-    let config = &context.active.compiled.config;
-    Some(config.edition()).filter(|it| context.active.has_config() && *it < Edition::LATEST)
 }
 
 pub(super) fn boundary_errors(context: &Context) -> Vec<Diagnostic> {

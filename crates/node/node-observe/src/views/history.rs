@@ -95,6 +95,7 @@ pub(super) fn summary(version: history::Version) -> VersionSummary {
         (Origin::Rollback, Some(restored)) => format!("rollback to {restored}"),
         (Origin::Rollback, None) => "rollback".to_owned(),
         (Origin::Revert, Some(restored)) => format!("automatic revert to {restored}"),
+        (Origin::Migration, _) => "migration".to_owned(),
         (Origin::Revert, None) => "automatic revert".to_owned(),
     };
     let mut note = vec![how, version.reason];

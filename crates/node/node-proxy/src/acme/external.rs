@@ -44,7 +44,6 @@ impl Acme {
         attempt: &mut Attempt,
         issuer: &AcmeIssuer,
     ) -> Result<Obtained, Error> {
-        self.wait_for_config().await;
         let result = Box::pin(self.with_account(attempt, issuer)).await;
         if let Err(error) = &result {
             self.pauses.record(attempt, error).await;
@@ -63,12 +62,6 @@ impl Acme {
             self.dns.remove(attempt, dns, record).await?;
         }
         attempt.copy(wildcard, &self.keys).await
-    }
-
-    /// The config's edition decides whether the CA is called through a proxy.
-    pub(super) async fn wait_for_config(&self) {
-        let config = staging::record::common_revision(&self.records.local_image());
-        self.propagation.wait_for_own_config(config).await;
     }
 
     async fn with_account(

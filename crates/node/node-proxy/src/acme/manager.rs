@@ -156,7 +156,7 @@ impl Manager {
                 attempts.tasks.spawn(attempt);
             }
         }
-        polls.start_due(plan.polled, &self.records, &self.acme);
+        polls.start_due(plan.polled, &self.records);
         if !plan.deletions.is_empty() {
             self.records.commit(plan.deletions).await?;
         }

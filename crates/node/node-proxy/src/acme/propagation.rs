@@ -51,13 +51,6 @@ impl Propagation {
         }
     }
 
-    /// Waits until this node has applied `config`, but not for a node that is pinned or stuck.
-    pub(super) async fn wait_for_own_config(&self, config: ConfigRevision) {
-        let mut active = self.active.clone();
-        let applied = active.wait_for(|it| it.revision() >= config || it.hold.is_some());
-        let _ = tokio::time::timeout(TIMEOUT, applied).await;
-    }
-
     fn lagging(&self, challenge: i64, config: ConfigRevision) -> Vec<String> {
         let mut names = Vec::new();
         if *self.challenge_revision.borrow() < challenge || self.active.borrow().revision() < config

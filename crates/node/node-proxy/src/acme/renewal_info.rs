@@ -14,7 +14,6 @@ use proxy_config::compiled::{AcmeIssuer, CertificateId};
 use tokio::task::JoinSet;
 
 use crate::acme::attempt::store_error;
-use crate::acme::external::Acme;
 use crate::acme::record::{ISSUED, Issued};
 
 /// The time between two polls without `Retry-After`, and the bounds with it (RFC 9773, 4.3.2).
@@ -41,12 +40,7 @@ pub(super) struct Polls {
 }
 
 impl Polls {
-    pub(super) fn start_due(
-        &mut self,
-        mut subjects: Subjects,
-        records: &Records,
-        acme: &Arc<Acme>,
-    ) {
+    pub(super) fn start_due(&mut self, mut subjects: Subjects, records: &Records) {
         let now = Instant::now();
         self.next.retain(|_, time| *time > now);
         subjects.retain(|subject, _| !self.next.contains_key(subject));
@@ -58,12 +52,8 @@ impl Polls {
                 subject.id.issuer == first.id.issuer && other.trusted_ca == issuer.trusted_ca
             });
             let batch = batch.map(|(subject, _)| subject.clone()).collect();
-            self.tasks.spawn(poll_all(
-                records.clone(),
-                acme.clone(),
-                issuer.clone(),
-                batch,
-            ));
+            self.tasks
+                .spawn(poll_all(records.clone(), issuer.clone(), batch));
         }
     }
 
@@ -90,11 +80,9 @@ impl Polls {
 /// Returns when to poll for each subject again.
 async fn poll_all(
     records: Records,
-    acme: Arc<Acme>,
     issuer: Arc<AcmeIssuer>,
     batch: Vec<Subject>,
 ) -> BTreeMap<Subject, Instant> {
-    acme.wait_for_config().await;
     let (mut client, mut next, mut last_error) = (connect(&issuer).await, BTreeMap::new(), None);
     for subject in batch {
         let result = match &client {

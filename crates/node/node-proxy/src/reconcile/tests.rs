@@ -36,10 +36,6 @@ impl ConfigSource for MemorySource {
         update
     }
 
-    fn first_edition(&self) -> Edition {
-        Edition::LATEST
-    }
-
     fn invalidate(&mut self) {
         self.invalidations.send_modify(|count| *count += 1);
     }

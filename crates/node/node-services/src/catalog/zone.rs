@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mesh_report::view::InstanceHealth;
 use proxy_config::Address;
-use proxy_config::compiled::{CompiledConfig, Edition, Endpoint, ResourceName, ServicePort};
+use proxy_config::compiled::{CompiledConfig, Endpoint, ResourceName, ServicePort};
 use proxy_dns::server::{self, Answer, InstanceRecord, Query, Zone};
 use proxy_server::CallerNetwork;
 use tokio::sync::Mutex;
@@ -121,8 +121,8 @@ impl ClientZone<'_> {
             Client::Remote if instance.is_isolated() => return None,
             Client::Workload => None,
             Client::Local if instance.is_isolated() => None,
-            Client::Local if self.config.edition() >= Edition::V0_3 => own_ip,
-            Client::Local | Client::Remote => own_ip.or_else(|| Some(instance.via.ip())),
+            Client::Local => own_ip,
+            Client::Remote => own_ip.or_else(|| Some(instance.via.ip())),
         };
         Some(InstanceRecord {
             name: instance.name().into_owned(),

@@ -24,7 +24,6 @@ fn limit() -> Suspects {
 fn completed(suspects: Suspects, seed: u64) -> Mesh {
     let change = Change {
         suspects,
-        reverts_late: true,
         ..changing([Series::Host("shop".into())])
     };
     let mut mesh = Mesh::new("abc", healthy(1.5), seed);
@@ -130,16 +129,14 @@ fn unrelated_events_and_floods_revert_nothing() {
 }
 
 #[test]
-fn a_new_protection_a_later_change_and_an_old_edition_get_only_a_report() {
-    for (suspects, is_last, reverts_late, cause) in [
-        (Suspects::default(), true, true, "intended"),
-        (limit(), true, true, "protection"),
-        (replaced(), false, true, "later change"),
-        (replaced(), true, false, "edition v0.4"),
+fn a_new_protection_and_a_later_change_get_only_a_report() {
+    for (suspects, is_last, cause) in [
+        (Suspects::default(), true, "intended"),
+        (limit(), true, "protection"),
+        (replaced(), false, "later change"),
     ] {
         let mut mesh = completed(suspects, 0);
         mesh.is_last = Some(is_last);
-        mesh.record.as_mut().unwrap().change.reverts_late = reverts_late;
         mesh.routes[0].new = Behavior::failing(1.0);
         mesh.watch_for(120);
         assert!(mesh.rollout().late_warning().unwrap().contains(cause));

@@ -47,10 +47,11 @@ fn the_default_is_a_follower_then_its_zone_then_all() {
 
 #[test]
 fn the_first_node_is_affected_busy_healthy_and_not_pinned() {
-    let change = Change {
-        selectors: vec![named("n1")],
-        ..Change::default()
-    };
+    let mut change = changing([cluster("idle")]);
+    change.affected.as_mut().unwrap()[0].nodes = vec![NodeSet {
+        all: vec![named("n1")],
+        except: None,
+    }];
     assert!(plan(mesh("abc").start_with(change, Policy::default())).starts_with("one node: n1;"));
 
     let mut mesh = mesh("abcde");

@@ -192,7 +192,6 @@ fn a_late_crash_and_a_loss_of_health_are_reported_and_revert_nothing() {
         (InstanceState::Current, "unhealthy"),
     ] {
         let mut mesh = staged(&[3], vec![]);
-        mesh.record.as_mut().unwrap().change.reverts_late = true;
         for index in 0..3 {
             instance(&mut mesh, index).state = InstanceState::Current;
         }

@@ -27,7 +27,6 @@ pub const RULES_MAX: usize = 1000;
 /// it matches an `allow` rule and no `deny` rule, of all the Authorizations that cover the service.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("x-since" = "0.2"))]
 pub struct AuthorizationSpec {
     /// The Service that this covers, in the same namespace.
     ///

@@ -25,7 +25,7 @@ use crate::policy::connections::{Connections, ConnectionsSpec};
 use crate::policy::headers::{HeaderChanges, HeadersSpec};
 use crate::policy::health_check::{CheckedCluster, HealthCheck, HealthCheckSpec};
 use crate::policy::http2::{Http2Options, Http2Spec};
-use crate::policy::limits::{Limits, LimitsSpec, TunnelLimits};
+use crate::policy::limits::{DEFAULT_LIMIT, Limits, LimitsSpec, TunnelLimits};
 use crate::policy::outlier::{OutlierDetection, OutlierSpec};
 use crate::policy::proxy_protocol::ProxyProtocolVersion;
 use crate::policy::subset::{Subsets, SubsetsSpec};
@@ -63,7 +63,6 @@ pub struct ClusterSpec {
     ///
     /// Default: `all`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub dns_family: DnsFamily,
     /// Also uses the endpoints registered for this service, under the store keys
     /// `/skein/endpoints/NAMESPACE/SERVICE/ID`. Write `namespace/service` for a service in another
@@ -74,14 +73,13 @@ pub struct ClusterSpec {
     pub service: Option<Reference>,
     /// The upstream HTTP version, independent of the client's.
     ///
-    /// Default: `h1`. With edition v0.5 and without `tls`, gRPC calls use `h2`.
+    /// Default: `h1`. Without `tls`, gRPC calls use `h2`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<UpstreamHttp>,
     /// For `http: h2` and `auto`: the stream limit and flow-control windows.
     ///
     /// Default: `{}`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub http2: Http2Spec,
     /// Over HTTP/1.1, keeps the case of header names in both directions, for peers that compare
     /// them case-sensitively. Names that Skein adds, or that arrive over HTTP/2, are written
@@ -89,7 +87,6 @@ pub struct ClusterSpec {
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub preserve_header_case: bool,
     /// Forwards the `Expect` header, so that the client gets the endpoint's `100 Continue` or its
     /// rejection and never uploads a rejected body. If `false`, Skein sends `100 Continue` itself
@@ -97,21 +94,18 @@ pub struct ClusterSpec {
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub forward_expect: bool,
     /// The maximum size of a response head, 1KiB to 1MiB. A larger one becomes a 502 and is not
     /// retried.
     ///
     /// Default: `64KiB`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub max_response_head_size: Option<Size>,
     /// The maximum number of header fields in a response, 1 to 10000. A response with more becomes
     /// a 502 and is not retried.
     ///
     /// Default: `1000`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub max_response_headers: Option<u32>,
     /// The load balancing policy.
     ///
@@ -212,16 +206,14 @@ pub struct ClusterSpec {
     /// The other namespaces whose writers may route to the Cluster, and so use its credentials. An
     /// administrator's config needs no entry.
     ///
-    /// Default: none with edition v0.5, otherwise all.
+    /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.5"))]
     pub edge_namespaces: Vec<Name>,
     /// The namespaces whose routes to the Cluster fail. Skein adds one that is removed from
     /// `edge_namespaces` while in use, and keeps it until it is listed there again.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.6"))]
     pub withdrawn_namespaces: Vec<Name>,
 }
 
@@ -285,7 +277,7 @@ impl ResourceKind for ClusterSpec {
         let name = context.resource.name();
         let inherited = &CompiledDefaults::from_outputs(context.outputs).inherited;
         let (tls, probe) = self.compile_tls_and_health_check(context)?;
-        let (limits, tunnels) = limits.compile(inherited.cluster_limit());
+        let (limits, tunnels) = limits.compile(DEFAULT_LIMIT);
         let http_options = HttpOptions {
             preserve_header_case,
             forward_expect,
@@ -299,7 +291,7 @@ impl ResourceKind for ClusterSpec {
             service: None,
             port: None,
             http: self.http(),
-            grpc_http: self.grpc_http(inherited.is_transparent),
+            grpc_http: self.grpc_http(),
             http2: http2.compile(),
             http_options: http_options
                 .with_head_limits(max_response_head_size, max_response_headers),
@@ -336,10 +328,10 @@ impl ClusterSpec {
     }
 
     /// gRPC needs HTTP/2, which a connection without TLS or a PROXY header can simply start with.
-    fn grpc_http(&self, is_transparent: bool) -> UpstreamHttp {
+    fn grpc_http(&self) -> UpstreamHttp {
         let is_plain = self.tls.is_none() && self.proxy_protocol.is_none();
         match self.http {
-            None if is_transparent && is_plain => UpstreamHttp::H2,
+            None if is_plain => UpstreamHttp::H2,
             _ => self.http(),
         }
     }

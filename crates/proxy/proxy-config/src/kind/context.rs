@@ -7,7 +7,6 @@ use imbl::{OrdMap, OrdSet};
 
 use super::{Kind, ResourceKind};
 use crate::kind::resource::{Resource, ResourceId};
-use crate::policy::edition::Edition;
 use crate::value::name::{Reference, ResourceName};
 
 /// One compiled resource. Compared by identity, so a recompiled resource always counts as changed.
@@ -30,8 +29,6 @@ impl PartialEq for Output {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Outputs {
     pub(crate) by_id: OrdMap<ResourceId, Output>,
-    /// The edition that they were compiled in, unless the Defaults name one.
-    pub(crate) first_edition: Edition,
     /// Each Cluster or Service, with each namespace that its owner has withdrawn it from.
     pub(crate) withdrawn: OrdSet<(ResourceId, Arc<str>)>,
 }

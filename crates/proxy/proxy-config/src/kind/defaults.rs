@@ -15,9 +15,9 @@ use crate::policy::access_log::{AccessLog, AccessLogsSpec};
 use crate::policy::buffering::{Buffering, BufferingSpec};
 use crate::policy::default_authorization::DefaultAuthorizationSpec;
 use crate::policy::edition::Edition;
+use crate::policy::files::FileScope;
 use crate::policy::forwarded::validate_trusted_proxies;
 use crate::policy::grant::GrantSpec;
-use crate::policy::limits::{DEFAULT_LIMIT, OLD_LIMIT};
 use crate::policy::retry::RetrySpec;
 use crate::policy::retry::compiled::{PolicySource, RetryPolicy};
 use crate::policy::tls::managed::AcmeSpec;
@@ -31,23 +31,21 @@ use crate::value::url::HttpUrl;
 
 /// Long enough for long polling.
 const DEFAULT_ROUTE_TIMEOUT: Duration = Duration::from_secs(300);
-/// Envoy's default, which applies before edition v0.5.
-const OLD_ROUTE_TIMEOUT: Duration = Duration::from_secs(15);
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Mesh-wide settings. There is at most one, named `default` in the namespace `default`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DefaultsSpec {
-    /// The release whose defaults the mesh follows.
+    /// Accepted for files that were written for Skein 0.6. Only `v0.5` is valid in a new write. It
+    /// has no effect once the migration of the config has been committed.
     ///
-    /// Default: the current one, at first the release that was running when the first config was applied.
+    /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub edition: Option<Edition>,
     /// The `timeout` of routes that set none, including the response body. `0s` disables it.
     ///
-    /// Default: `5m` for the response head only, or `15s` before edition v0.5.
+    /// Default: `5m` for the response head only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route_timeout: Option<Time>,
     /// The `max_request_body` of routes that set none.
@@ -59,14 +57,12 @@ pub struct DefaultsSpec {
     ///
     /// Default: bodies stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub buffering: Option<Box<BufferingSpec>>,
     /// The memory that the body buffers of one node share, 1MiB to 1024GiB. At the limit, a request
     /// that must be buffered gets a 503. Response and retry buffers stop growing when half is in use.
     ///
     /// Default: `256MiB`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub max_buffer_memory: Option<Size>,
     /// The `retry` policy of routes that set none. `{ times: 0 }` disables retries.
     ///
@@ -82,7 +78,6 @@ pub struct DefaultsSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub trusted_proxies: Option<Vec<Network>>,
     /// The trusted hops of listeners that set neither `trusted_proxies` nor `trusted_hops`.
     ///
@@ -97,16 +92,15 @@ pub struct DefaultsSpec {
     pub access_log: Option<AccessLogsSpec>,
     /// How `%2F` and `%5C` in paths are handled.
     ///
-    /// Default: as `keep` on each VirtualHost, or `refuse` before edition v0.5.
+    /// Default: as `keep` on each VirtualHost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub escaped_slashes: Option<EscapedSlashes>,
     /// Accepts raw UTF-8 in URLs, and a `%` that starts no escape in paths. Routes match them as if
     /// they were escaped (`%C3%A9`, `%25`), and they are forwarded as sent. If `false`, such
     /// requests get a 400.
     ///
-    /// Default: `true`, or `false` before edition v0.5.
+    /// Default: `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub lenient_urls: Option<bool>,
     /// The maximum size of a request head, 1KiB to 1MiB.
     ///
@@ -125,7 +119,7 @@ pub struct DefaultsSpec {
     pub idle_timeout: Option<Time>,
     /// Aborts a request or response body that has made no progress for this long.
     ///
-    /// Default: `5m`, which with edition v0.5 spares a quiet stream or tunnel.
+    /// Default: `5m`, which spares a quiet stream or tunnel.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream_idle_timeout: Option<Time>,
     /// The timeout for receiving a complete request, including its body. `0s` disables it. It also
@@ -148,34 +142,45 @@ pub struct DefaultsSpec {
     ///
     /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub tracing: Option<Box<TracingSpec>>,
     /// The ACME CA of listeners with `tls: auto`.
     ///
     /// Default: Let's Encrypt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub acme: Option<Box<AcmeSpec>>,
     /// What happens to calls to a Service that no Authorization covers.
     ///
     /// Default: `{ default: allow }`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub authorization: Option<DefaultAuthorizationSpec>,
     /// Each node keeps a sample of the last 15 minutes' traffic in memory, to predict the impact of
     /// a change. `false` stops that and clears the sample.
     ///
     /// Default: `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub traffic_sample: Option<bool>,
-    /// The namespaces of teams, and what each may use outside its own. With edition v0.5, a writer
-    /// who is limited to a namespace needs an entry here to connect to any address. A removed entry
-    /// stays, without its grants.
+    /// Whether a Listener with `bind: ":port"` serves both IPv4 and IPv6. With `false`, it binds only
+    /// the node's `--proxy-ip`, which is `0.0.0.0` by default. An `apply` that omits this field
+    /// keeps its value.
+    ///
+    /// Default: `true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.7"))]
+    pub bind_ipv6: Option<bool>,
+    /// Whether a symbolic link below the `root` of `files`, an error page or a maintenance page may
+    /// end anywhere within the namespace's `--files-root`. With `false`, it must end inside that
+    /// `root`. An `apply` that omits this field keeps its value.
+    ///
+    /// Default: `true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.7"))]
+    pub links_leave_root: Option<bool>,
+    /// The namespaces of teams, and what each may use outside its own. A writer who is limited to a
+    /// namespace needs an entry here to connect to any address. A removed entry stays, without its
+    /// grants.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.5"))]
     pub namespaces: Vec<GrantSpec>,
 }
 
@@ -207,6 +212,8 @@ impl ResourceKind for DefaultsSpec {
             acme,
             authorization,
             traffic_sample: _,
+            bind_ipv6: _,
+            links_leave_root: _,
             namespaces,
         } = self;
         GrantSpec::validate_all(namespaces, at.field("namespaces"));
@@ -256,8 +263,7 @@ impl ResourceKind for DefaultsSpec {
 
     fn compile(&self, context: &CompileContext<'_>) -> Option<CompiledDefaults> {
         let tracing = self.tracing.as_ref().and_then(|it| it.compile(context));
-        let first_edition = context.outputs.first_edition;
-        Some(CompiledDefaults::new(self, tracing, first_edition))
+        Some(CompiledDefaults::new(self, tracing))
     }
 }
 
@@ -272,9 +278,6 @@ pub(crate) struct CompiledDefaults {
 /// The settings that are compiled into other resources. Changing one recompiles every resource.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct InheritedDefaults {
-    /// The defaults are those of edition v0.5, with which an application works as it does without
-    /// a proxy.
-    pub(crate) is_transparent: bool,
     pub(crate) route_timeout: Option<Duration>,
     pub(crate) is_route_timeout_set: bool,
     pub(crate) max_request_body: Option<u64>,
@@ -282,6 +285,7 @@ pub(crate) struct InheritedDefaults {
     pub(crate) retry: Arc<RetryPolicy>,
     pub(crate) connect_timeout: Duration,
     pub(crate) acme_directory: Option<HttpUrl>,
+    links_leave_root: bool,
 }
 
 impl ResourceId {
@@ -298,13 +302,13 @@ impl CompiledDefaults {
     /// The applied Defaults, or the built-in ones if there is no such resource.
     pub(crate) fn from_outputs(outputs: &Outputs) -> Arc<Self> {
         let applied = outputs.get::<DefaultsSpec>(&ResourceId::defaults().name);
-        let built_in = || Self::new(&DefaultsSpec::default(), None, outputs.first_edition);
+        let built_in = || Self::new(&DefaultsSpec::default(), None);
         applied.unwrap_or_else(|| Arc::new(built_in()))
     }
 
-    fn new(spec: &DefaultsSpec, tracing: Option<Tracing>, first_edition: Edition) -> Self {
+    fn new(spec: &DefaultsSpec, tracing: Option<Tracing>) -> Self {
         let DefaultsSpec {
-            edition,
+            edition: _,
             // See `InheritedDefaults::new`.
             route_timeout: _,
             max_request_body: _,
@@ -312,6 +316,7 @@ impl CompiledDefaults {
             retry: _,
             connect_timeout: _,
             acme: _,
+            links_leave_root: _,
             max_buffer_memory,
             ref trusted_proxies,
             trusted_hops,
@@ -328,14 +333,13 @@ impl CompiledDefaults {
             // Compiled with the Authorizations, in `pipeline::authorization`.
             authorization: _,
             traffic_sample,
+            bind_ipv6,
             ref namespaces,
         } = *spec;
         let built_in = Defaults::default();
-        let is_transparent = edition.unwrap_or(first_edition) >= Edition::V0_5;
         let or = |time: Option<Time>, default| time.map_or(default, |time| time.0);
         let max_head_bytes = max_head_size.and_then(|size| usize::try_from(size.0).ok());
         let settings = Defaults {
-            edition,
             trusted_proxies: trusted_proxies.as_deref().map(NetworkSet::new),
             trusted_hops: trusted_hops.unwrap_or(built_in.trusted_hops),
             access_logs: access_log
@@ -343,60 +347,56 @@ impl CompiledDefaults {
                 .map(AccessLogsSpec::compile)
                 .unwrap_or_default(),
             escaped_slashes: escaped_slashes.unwrap_or(built_in.escaped_slashes),
-            hosts_keep_escaped_slashes: is_transparent && escaped_slashes.is_none(),
-            lenient_urls: lenient_urls.unwrap_or(is_transparent),
+            hosts_keep_escaped_slashes: escaped_slashes.is_none(),
+            lenient_urls: lenient_urls.unwrap_or(built_in.lenient_urls),
             max_head_bytes: max_head_bytes.unwrap_or(built_in.max_head_bytes),
             max_buffer_bytes: max_buffer_memory.map_or(built_in.max_buffer_bytes, |it| it.0),
             head_timeout: or(head_timeout, built_in.head_timeout),
             idle_timeout: or(idle_timeout, built_in.idle_timeout),
             stream_idle_timeout: or(stream_idle_timeout, built_in.stream_idle_timeout),
-            spares_quiet_streams: is_transparent && stream_idle_timeout.is_none(),
+            spares_quiet_streams: stream_idle_timeout.is_none(),
             request_timeout: or(request_timeout, built_in.request_timeout),
             drain_timeout: or(drain_timeout, built_in.drain_timeout),
             tracing: tracing.map(Arc::new),
             traffic_sample: traffic_sample.unwrap_or(built_in.traffic_sample),
+            bind_ipv6: bind_ipv6.unwrap_or(built_in.bind_ipv6),
             grants: Vec::from_iter(namespaces.iter().filter(|it| it.is_restricted()).cloned()),
         };
         Self {
             settings,
-            inherited: InheritedDefaults::new(spec, is_transparent),
+            inherited: InheritedDefaults::new(spec),
         }
     }
 }
 
 impl InheritedDefaults {
-    fn new(spec: &DefaultsSpec, is_transparent: bool) -> Self {
-        let route_timeout = match is_transparent {
-            true => DEFAULT_ROUTE_TIMEOUT,
-            false => OLD_ROUTE_TIMEOUT,
-        };
+    fn new(spec: &DefaultsSpec) -> Self {
         let retry = (spec.retry.as_ref()).map(|it| it.compile(PolicySource::Defaults));
         Self {
-            is_transparent,
-            route_timeout: (spec.route_timeout).map_or(Some(route_timeout), Time::as_limit),
+            route_timeout: (spec.route_timeout).map_or(Some(DEFAULT_ROUTE_TIMEOUT), Time::as_limit),
             is_route_timeout_set: spec.route_timeout.is_some(),
             max_request_body: spec.max_request_body.and_then(Size::as_limit),
             buffering: Buffering::default().overridden_by(spec.buffering.as_deref()),
             retry: Arc::new(retry.unwrap_or(RetryPolicy::BUILT_IN)),
             connect_timeout: (spec.connect_timeout).map_or(DEFAULT_CONNECT_TIMEOUT, |it| it.0),
             acme_directory: spec.acme.as_ref().and_then(|acme| acme.directory.clone()),
+            links_leave_root: spec.links_leave_root.unwrap_or(true),
         }
     }
+}
 
-    /// The default of a Cluster's limits on connections and requests.
-    pub(crate) fn cluster_limit(&self) -> u32 {
-        match self.is_transparent {
-            true => DEFAULT_LIMIT,
-            false => OLD_LIMIT,
-        }
+/// Where the resource that is being compiled may read files.
+pub(crate) fn file_scope(context: &CompileContext<'_>) -> FileScope {
+    let defaults = CompiledDefaults::from_outputs(context.outputs);
+    FileScope {
+        namespace: context.resource.namespace().clone(),
+        links_leave_root: defaults.inherited.links_leave_root,
     }
 }
 
 /// Mesh-wide settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Defaults {
-    /// The edition that the operator has chosen, if any.
-    pub edition: Option<Edition>,
     /// The number of proxies in front whose `x-forwarded-for` is trusted.
     pub trusted_hops: u32,
     /// The peers whose forwarded headers are trusted.
@@ -429,6 +429,8 @@ pub struct Defaults {
     pub tracing: Option<Arc<Tracing>>,
     /// Whether the proxy keeps a sample of its traffic.
     pub traffic_sample: bool,
+    /// Whether `bind: ":port"` serves both IP families.
+    pub bind_ipv6: bool,
     /// The namespaces of teams.
     pub grants: Vec<GrantSpec>,
 }
@@ -443,23 +445,23 @@ impl Defaults {
 impl Default for Defaults {
     fn default() -> Self {
         Self {
-            edition: None,
             trusted_hops: 0,
             trusted_proxies: None,
             access_logs: Arc::default(),
             escaped_slashes: EscapedSlashes::default(),
-            hosts_keep_escaped_slashes: false,
-            lenient_urls: false,
+            hosts_keep_escaped_slashes: true,
+            lenient_urls: true,
             max_head_bytes: 60 * 1024,
             max_buffer_bytes: 256 << 20,
             head_timeout: Duration::from_secs(10),
             idle_timeout: Duration::from_secs(3600),
             stream_idle_timeout: Duration::from_secs(300),
-            spares_quiet_streams: false,
+            spares_quiet_streams: true,
             request_timeout: Duration::ZERO,
             drain_timeout: Duration::from_secs(30),
             tracing: None,
             traffic_sample: true,
+            bind_ipv6: true,
             grants: Vec::new(),
         }
     }

@@ -49,11 +49,11 @@ filters! {
     /// Delays or aborts requests, to test resilience.
     fault: Fault(fault::FaultSpec, fault::Fault),
     /// Translates gRPC-Web calls from browsers to gRPC, before all other filters.
-    grpc_web: GrpcWeb(grpc_web::GrpcWebSpec, grpc_web::GrpcWeb) since "0.3",
+    grpc_web: GrpcWeb(grpc_web::GrpcWebSpec, grpc_web::GrpcWeb),
     /// Requires a valid JSON Web Token.
     jwt: Jwt(jwt::JwtSpec, jwt::Jwt),
     /// Signs browsers in at an OpenID Connect provider.
-    oidc: Oidc(oidc::OidcSpec, oidc::Oidc) since "0.3",
+    oidc: Oidc(oidc::OidcSpec, oidc::Oidc),
     /// Limits the rate of requests.
     rate_limit: RateLimit(rate_limit::RateLimitSpec, rate_limit::RateLimit),
     /// Runs a proxy-wasm plugin.

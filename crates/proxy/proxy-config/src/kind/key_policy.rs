@@ -27,7 +27,6 @@ const VERSIONS_MAX: u32 = 1000;
 /// all in the namespace `default`. They take effect at commit, even in a staged change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("x-since" = "0.5"))]
 pub struct KeyPolicySpec {
     /// The prefix of the keys. If prefixes nest, a write must satisfy every policy, and the longest
     /// prefix with `history` decides what is kept. Below `/skein/`, only `/skein/keys/` is covered.

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Kind, ResourceKind};
 use crate::kind::context::CompileContext;
+use crate::kind::defaults::file_scope;
 use crate::kind::defaults::{CompiledDefaults, Defaults};
 use crate::kind::dependency::{Claim, ClaimKey, Dependency};
 use crate::kind::filter::{FilterList, FilterSpec};
@@ -78,7 +79,6 @@ pub struct ListenerSpec {
     ///
     /// Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub connections_per_client: Option<Box<ClientConnectionsSpec>>,
     /// For `tls_passthrough`: routes by SNI and ALPN. The most specific name wins, regardless of
     /// order: an exact name, then the longest `*.x`, then routes without names.
@@ -123,7 +123,6 @@ pub struct ListenerSpec {
     ///
     /// Default: from Defaults, unless the listener sets `trusted_hops`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub trusted_proxies: Option<Vec<Network>>,
     /// For `http`: the number of proxies in front. With N hops, the client's address is the Nth
     /// entry from the end of `x-forwarded-for`. Without `trusted_proxies`, a number above 0 trusts
@@ -135,16 +134,14 @@ pub struct ListenerSpec {
     /// For `http`: what happens to `forwarded`, `x-forwarded-*`, `x-real-ip` and similar headers from
     /// a peer that is not a trusted proxy.
     ///
-    /// Default: `remove`; in edition v0.2 without `trusted_proxies`, they are kept.
+    /// Default: `remove`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub untrusted_forwarded_headers: Option<UntrustedHeaders>,
     /// For `http` with `tls`: responds with 421 unless the request's host and the connection's SNI
     /// have the same best match in this list. Hosts that match no entry are not restricted.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub sni_domains: Vec<Authority>,
     /// For `http`: how `%2F` and `%5C` in paths are handled.
     ///
@@ -155,26 +152,22 @@ pub struct ListenerSpec {
     ///
     /// Default: from Defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub lenient_urls: Option<bool>,
     /// For `http`: the stream limit and flow-control windows of HTTP/2 clients.
     ///
     /// Default: `{}`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub http2: Http2Spec,
     /// For `http` with `tls`: also serves HTTP/3 on the same UDP port, and advertises it with
     /// `Alt-Svc`. The limits in `http2` apply to it too.
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub http3: bool,
     /// The UDP port that `Alt-Svc` names, if clients reach the listener through another port.
     ///
     /// Default: the port of `bind`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub http3_advertised_port: Option<u16>,
     /// For `http`: PING keepalive for HTTP/2 clients.
     ///
@@ -190,14 +183,12 @@ pub struct ListenerSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub error_pages: Vec<ErrorPageSpec>,
     /// Filters, which run before those of virtual hosts and routes. A `tcp`, `tls_passthrough` or
     /// `udp` listener accepts only `authorize`, with rules on the client address.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub filters: Vec<FilterSpec>,
 }
 
@@ -311,7 +302,7 @@ impl ResourceKind for ListenerSpec {
                 http2: http2.compile(),
                 http3: http3.then_some(Http3Options { advertised_port }),
                 headers: headers.compile(context)?,
-                error_pages: ErrorPageSpec::compile_all(error_pages, context.resource.namespace()),
+                error_pages: ErrorPageSpec::compile_all(error_pages, &file_scope(context)),
                 filters,
                 clients: self.client_settings(),
             }),

@@ -20,7 +20,6 @@ use module::{MODULE_BYTES_MAX, ModuleDigest, ModuleId};
 /// writes this resource.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("x-since" = "0.2"))]
 pub struct PluginSpec {
     /// The digest of the module, which must have been uploaded to this namespace.
     pub sha256: ModuleDigest,

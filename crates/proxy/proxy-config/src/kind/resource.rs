@@ -85,7 +85,6 @@ pub struct Metadata {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub owner: Option<Name>,
     /// The nodes on which the resource applies. Not allowed for `Defaults`, `Secret`, `Plugin`,
     /// `Settings`, `KeyPolicy` and `RolloutPolicy`. For a `Service`, the nodes that may run it.

@@ -26,7 +26,6 @@ const LATENCY_FLOOR_MAX: Time = Time(Duration::from_secs(10));
 /// `default`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("x-since" = "0.2"))]
 pub struct RolloutPolicySpec {
     /// Stages the changes of every writer, including etcd clients, as if they had passed
     /// `--rollout`. `--all-now` overrides it.
@@ -69,22 +68,19 @@ pub struct RolloutPolicySpec {
     ///
     /// Default: `5m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub hold_timeout: Option<Time>,
     /// Pauses a roll-out at the end of its first stage, until `skein config confirm`, if neither
     /// traffic nor a check has exercised one of the changed fields.
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub confirm_not_judged: Option<bool>,
-    /// How long a completed roll-out is monitored. Skein reports a regression. With edition v0.4 it
-    /// also reverts a change of upstreams, if that is the likely cause and no other change has
-    /// followed. `0s` disables the watch.
+    /// How long a completed roll-out is monitored. Skein reports a regression. It also reverts a
+    /// change of upstreams, if that is the likely cause and no other change has followed. `0s`
+    /// disables the watch.
     ///
     /// Default: `10m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub watch: Option<Time>,
     /// How much worse than its baseline an affected resource may be.
     ///

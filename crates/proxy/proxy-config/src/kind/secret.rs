@@ -27,7 +27,7 @@ use crate::value::secret::{
 const VALUES_MAX: usize = 1000;
 /// The maximum of version 0.3. More values get half the bytes, so that they fit into one resource
 /// with their keys and seals.
-pub(crate) const FULL_SIZE_VALUES_MAX: usize = 256;
+const FULL_SIZE_VALUES_MAX: usize = 256;
 
 /// A certificate with its private key, a bundle of trusted CAs, or values such as passwords, for
 /// resources in the same namespace.
@@ -55,7 +55,6 @@ pub struct SecretSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub values: BTreeMap<String, SecretValue>,
 }
 

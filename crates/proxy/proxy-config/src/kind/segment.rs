@@ -21,7 +21,6 @@ use crate::value::network::{Network, NetworkSet};
 /// Authorization that names the caller. Segments are mesh-wide, so their namespace is `default`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("x-since" = "0.2"))]
 pub struct SegmentSpec {
     /// The Service must be in one of these namespaces.
     ///

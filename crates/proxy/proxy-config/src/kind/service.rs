@@ -51,7 +51,6 @@ const EGRESS_RULES_MAX: usize = 200;
 /// namespace must be lower-case DNS labels.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("x-since" = "0.2"))]
 pub struct ServiceSpec {
     /// What the instances speak. Callers of an HTTP service can use either HTTP version.
     ///
@@ -85,35 +84,30 @@ pub struct ServiceSpec {
     ///
     /// Default: the default port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub probe_port: Option<PortRef>,
     /// The hosts outside the mesh that isolated instances and containers may connect to; at most
     /// 200. An empty list allows none.
     ///
     /// Default: any host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub egress: Option<Vec<EgressRule>>,
     /// Lets the service read and write the keys below `/skein/keys/NAMESPACE/NAME/` through its node,
     /// with any etcd client and without credentials.
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub keys: bool,
     /// The namespaces whose listeners and edge routes may call the Service, besides its own and
     /// `default`.
     ///
-    /// Default: none with edition v0.3 if an Authorization covers the Service, otherwise all.
+    /// Default: none if an Authorization covers the Service, otherwise all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub edge_namespaces: Option<Vec<Name>>,
     /// The namespaces whose routes to the Service fail. Skein adds one that is removed from
     /// `edge_namespaces` while in use, and keeps it until it is listed there again.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.6"))]
     pub withdrawn_namespaces: Vec<Name>,
     /// The allowed HTTP upgrades of calls from other services, unless their route lists its own.
     ///
@@ -141,14 +135,12 @@ pub struct ServiceSpec {
     ///
     /// Default: `10s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub instance_wait: Option<Time>,
     /// How long established connections and streams outlast a loss of contact between the caller's
     /// node and the instance's, 5s to 24h. New calls avoid such an instance within seconds.
     ///
     /// Default: `15m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub outage_timeout: Option<Time>,
     /// A pooled connection that has been idle this long is not reused.
     ///
@@ -177,8 +169,8 @@ pub struct ServiceSpec {
     /// Default: a subset for each label, without a fallback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subsets: Option<SubsetsSpec>,
-    /// Prefers instances in the caller's zone while any of them is healthy. Before edition v0.4, or
-    /// with a `panic_threshold`, calls begin to spill over when fewer than 72 % are.
+    /// Prefers instances in the caller's zone while any of them is healthy. With a
+    /// `panic_threshold`, calls begin to spill over when fewer than 72 % are.
     ///
     /// Default: `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -53,7 +53,6 @@ const VARIABLE_BYTES_MAX: usize = 131_000;
 /// `skein docker`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("x-since" = "0.3"))]
 pub struct SettingsSpec {
     /// The Service, in the same namespace. A Service has at most one Settings.
     ///
@@ -71,7 +70,6 @@ pub struct SettingsSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub env_from: Vec<EnvFromSpec>,
     /// Files, by their path below `$SKEIN_SETTINGS_DIR`; at most 256. They are delivered byte for
     /// byte. One whose name ends in `.json`, `.yaml`, `.yml` or `.toml` must parse, unless it comes
@@ -116,7 +114,6 @@ pub struct SettingsSpec {
     ///
     /// Default: `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.5"))]
     pub fall_back: Option<bool>,
 }
 

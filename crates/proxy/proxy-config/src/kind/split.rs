@@ -200,8 +200,8 @@ impl JsonSchema for Targets {
                 {
                     "type": "object", "required": [SERVICE_KEY], "additionalProperties": false,
                     "properties": {
-                        "service": { "type": "string", "x-since": "0.2" },
-                        "port": { "type": ["string", "integer"], "x-since": "0.3" },
+                        "service": { "type": "string" },
+                        "port": { "type": ["string", "integer"] },
                     },
                 },
                 { "type": "array", "minItems": 1, "items": target },
@@ -223,13 +223,11 @@ pub struct Target {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub service: Option<Reference>,
     /// The port of the Service.
     ///
     /// Default: its default port, or in a VirtualHost for `NAME.skein:PORT`, that number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub port: Option<PortRef>,
     /// Uses only the endpoints with these labels, such as `{ version: v2 }`. They are merged with
     /// the route's `subset`, and the result must match one of the cluster's `subsets`. A Service

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Kind, ResourceKind, Spec};
 use crate::kind::context::CompileContext;
+use crate::kind::defaults::file_scope;
 use crate::kind::dependency::{Claim, ClaimKey, Dependency};
 use crate::kind::filter::{FilterKind, FilterSpec};
 use crate::kind::resource::{Metadata, Resource};
@@ -60,7 +61,6 @@ pub struct VirtualHostSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub filters: Vec<FilterSpec>,
     /// The routes; the first that matches wins.
     pub routes: Vec<RouteSpec>,
@@ -73,32 +73,27 @@ pub struct VirtualHostSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub error_pages: Vec<ErrorPageSpec>,
     /// Which requests go to which access logs of Defaults.
     ///
     /// Default: `all`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub access_log: Option<LogSelection>,
     /// Which requests are traced.
     ///
     /// Default: from Defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub tracing: Option<SamplingSpec>,
     /// How `%2F` and `%5C` in paths are handled. With `keep`, a request gets a 400 if an upstream
     /// that decodes them would let it evade a route or filter.
     ///
     /// Default: the listener's, or else that of Defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub escaped_slashes: Option<EscapedSlashes>,
     /// The body buffers of all routes.
     ///
     /// Default: `buffering` of Defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub buffering: Option<Box<BufferingSpec>>,
     /// Routing tests. A change that makes one fail is rejected.
     ///
@@ -211,7 +206,7 @@ impl ResourceKind for VirtualHostSpec {
             expect: _,
         } = self;
         let filters = FilterSpec::compile_all(filters, None, context)?;
-        let pages = ErrorPageSpec::compile_all(error_pages, context.resource.namespace());
+        let pages = ErrorPageSpec::compile_all(error_pages, &file_scope(context));
         let telemetry = Telemetry::default().with(access_log.as_ref(), *tracing);
         let headers = headers.compile(context)?;
         let mut compiler = RouteCompiler::new(headers, filters, pages, telemetry.clone(), context);

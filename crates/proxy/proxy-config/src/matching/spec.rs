@@ -69,14 +69,12 @@ pub struct MatchSpec {
     ///
     /// Default: any address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub client_ips: Option<Box<[Network]>>,
     /// Conditions on the request as it was received, which `skein import nginx` writes. They see the
     /// forwarded headers of any client, so prefer `client_ips` and `headers`.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub parts: Box<[PartSpec]>,
 }
 

@@ -37,7 +37,6 @@ use crate::pipeline::link::Linked;
 use crate::pipeline::services::Services;
 use crate::pipeline::set::ConfigSet;
 use crate::pipeline::upstreams::{Upstream, upstreams};
-use crate::policy::edition::Edition;
 use crate::policy::headers::secret::SecretHeader;
 use crate::value::address::Address;
 use crate::value::host::normalize_host;
@@ -78,22 +77,13 @@ pub struct CompiledConfig {
     pub defaults: Arc<Defaults>,
     /// The node's zone.
     pub zone: Option<Arc<str>>,
-    /// The edition that the mesh started with.
-    pub first_edition: Edition,
 }
 
 impl CompiledConfig {
     /// Whether listeners refuse requests with this host. A service that passed one on through the
     /// proxy port would call the Service that the client chose, with its own identity.
     pub fn refuses_at_edge(&self, host: &str) -> bool {
-        !self.services.is_empty()
-            && self.edition() >= Edition::V0_3
-            && normalize_host(host).is_ok_and(|host| is_service_domain(&host))
-    }
-
-    /// The edition whose defaults apply.
-    pub fn edition(&self) -> Edition {
-        self.defaults.edition.unwrap_or(self.first_edition)
+        !self.services.is_empty() && normalize_host(host).is_ok_and(|host| is_service_domain(&host))
     }
 
     /// Whether a listener of this node serves the managed certificate of this issuer for `host`.
@@ -135,14 +125,6 @@ impl Validated {
         }
     }
 
-    /// Sets the edition that applies unless the Defaults name one. A set that follows this one
-    /// inherits it. Another edition recompiles every resource.
-    #[must_use]
-    pub fn with_first_edition(&self, edition: Edition) -> Self {
-        let linked = self.linked.with_first_edition(edition);
-        linked.map_or_else(|| self.clone(), |linked| Self { linked })
-    }
-
     /// Whether this holds exactly the resources of `set`.
     pub fn is_same_as(&self, set: &ConfigSet) -> bool {
         self.linked.is(set)
@@ -175,14 +157,14 @@ impl Validated {
 
     /// An error for each edge route that a Service does not permit, among those that the change from
     /// `older` affects. Only admission checks this, so that a node keeps serving an earlier route.
-    pub fn foreign_edge_routes_since(&self, older: &Self, edition: Edition) -> Vec<Diagnostic> {
+    pub fn foreign_edge_routes_since(&self, older: &Self) -> Vec<Diagnostic> {
         if !self.resources().has_services() {
             return Vec::new();
         }
         let services = self.linked.rerouted_services(&older.linked);
         services
             .iter()
-            .flat_map(|id| self.linked.foreign_edge_routes(id, edition))
+            .flat_map(|id| self.linked.foreign_edge_routes(id))
             .collect()
     }
 
@@ -245,17 +227,6 @@ pub struct Compiled {
 }
 
 impl Compiled {
-    /// Sets the edition that applies unless the Defaults name one. A config that is compiled from
-    /// this one inherits it.
-    #[must_use]
-    pub fn with_first_edition(self, edition: Edition) -> Self {
-        let revision = self.config.config_revision;
-        match self.linked.with_first_edition(edition) {
-            Some(linked) => project(linked, &self.target, Some(&self), revision),
-            None => self,
-        }
-    }
-
     /// The node-independent part, if nothing was rejected.
     pub fn checked(&self) -> Option<Validated> {
         let linked = self.linked.clone();
@@ -285,17 +256,6 @@ pub fn compile(
     project(linked, target, previous, config_revision)
 }
 
-/// Compiles `set` from scratch, in a mesh that started with `first_edition`.
-pub fn compile_in(
-    first_edition: Edition,
-    set: &ConfigSet,
-    target: &TargetNode,
-    config_revision: ConfigRevision,
-) -> Compiled {
-    let empty = Validated::default().with_first_edition(first_edition);
-    project(empty.linked.advance(set), target, None, config_revision)
-}
-
 /// Selects the part of `linked` that one node runs. `previous` must be for the same node.
 fn project(
     linked: Linked,
@@ -311,7 +271,6 @@ fn project(
     };
     config.config_revision = config_revision;
     config.defaults = linked.defaults.clone();
-    config.first_edition = linked.outputs.first_edition;
     config.zone = target.labels.get("zone").map(|zone| zone.as_str().into());
     let projection = Projection {
         linked: &linked,

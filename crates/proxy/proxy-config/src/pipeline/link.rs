@@ -23,7 +23,6 @@ use crate::kind::context::{CompileContext, Outputs};
 use crate::kind::defaults::{CompiledDefaults, Defaults};
 use crate::kind::resource::{Resource, ResourceId};
 use crate::pipeline::set::{ConfigSet, changed};
-use crate::policy::edition::Edition;
 use crate::validation::Report;
 use index::Index;
 
@@ -54,15 +53,6 @@ struct Rejection {
 impl Linked {
     /// Applies as much of `desired` as is consistent.
     pub(crate) fn advance(&self, desired: &ConfigSet) -> Self {
-        self.advance_in(self.outputs.first_edition, desired)
-    }
-
-    /// The same resources in a mesh that started with `edition`; `None` if this one did.
-    pub(crate) fn with_first_edition(&self, edition: Edition) -> Option<Self> {
-        (edition != self.outputs.first_edition).then(|| self.advance_in(edition, &self.desired))
-    }
-
-    fn advance_in(&self, first_edition: Edition, desired: &ConfigSet) -> Self {
         let mut changes: BTreeSet<_> = desired.changed_since(&self.desired).collect();
         changes.extend(self.rejected.keys().cloned());
         let mut rejected: BTreeMap<ResourceId, Vec<Diagnostic>> = BTreeMap::new();
@@ -75,7 +65,7 @@ impl Linked {
         });
         // Each round drops at least one change. With none left, the applied set stays as it is.
         loop {
-            let (mut trial, rejections) = self.attempt(first_edition, desired, &changes);
+            let (mut trial, rejections) = self.attempt(desired, &changes);
             if rejections.is_empty() {
                 trial.rejected = rejected.into_iter().collect();
                 return trial;
@@ -148,7 +138,6 @@ impl Linked {
     /// Applies all of `changes` to a copy, and returns it with the rules that this violates.
     fn attempt(
         &self,
-        first_edition: Edition,
         desired: &ConfigSet,
         changes: &BTreeSet<ResourceId>,
     ) -> (Self, Vec<Rejection>) {
@@ -156,7 +145,6 @@ impl Linked {
             desired: desired.clone(),
             ..self.clone()
         };
-        trial.outputs.first_edition = first_edition;
         for id in changes {
             if let Some(old) = self.applied.resource(id) {
                 trial.index.remove(old);
@@ -175,8 +163,7 @@ impl Linked {
         affected.extend(trial.update_implicit_clusters(&self.applied, changes));
         let defaults = ResourceId::defaults();
         // The Defaults are compiled first, but embed the Secrets of the collector's headers.
-        let mut are_defaults_stale =
-            changes.contains(&defaults) || first_edition != self.outputs.first_edition;
+        let mut are_defaults_stale = changes.contains(&defaults);
         for id in changes.iter().filter(|id| id.kind == Kind::Secret) {
             if trial.index.referrers(id).any(|it| *it == defaults) {
                 trial.recompile(id);

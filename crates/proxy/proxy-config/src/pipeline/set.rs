@@ -15,7 +15,6 @@ use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::{Kind, Spec};
 use crate::pipeline::parse::parse_value;
 use crate::policy::default_authorization::DefaultAuthorizationSpec;
-use crate::policy::edition::Edition;
 use crate::value::name::ResourceName;
 
 /// One change of a key.
@@ -154,6 +153,16 @@ impl ConfigSet {
         );
     }
 
+    /// Like [`insert`](Self::insert), but keeps the store revision of the resource.
+    pub(crate) fn replace(&mut self, resource: Resource) {
+        let id = resource.id();
+        let mod_revision = self.mod_revision(&id).unwrap_or(0);
+        self.insert(resource);
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.mod_revision = mod_revision;
+        }
+    }
+
     /// Removes a resource, and returns whether it existed.
     pub fn remove(&mut self, id: &ResourceId) -> bool {
         self.entries.remove(id).is_some()
@@ -199,11 +208,12 @@ impl ConfigSet {
         self.of_kind(Kind::Service).next().is_some()
     }
 
-    /// The edition that the Defaults name.
-    pub fn edition(&self) -> Option<Edition> {
-        self.of_kind(Kind::Defaults).find_map(|it| match &it.spec {
-            Spec::Defaults(defaults) => defaults.edition,
-            _ => None,
+    /// Whether an Authorization covers the Service.
+    pub fn is_covered(&self, service: &ResourceId) -> bool {
+        self.of_kind(Kind::Authorization).any(|resource| {
+            *resource.namespace() == service.name.namespace
+                && matches!(&resource.spec, Spec::Authorization(spec)
+                    if spec.service.as_ref().is_none_or(|name| name.as_str() == &*service.name.name))
         })
     }
 

@@ -64,11 +64,17 @@ impl Resource {
         }
     }
 
-    /// This resource as it replaces `stored`: with its edition unless it names one, with the
-    /// restricted namespaces but not their grants, and with the withdrawn ones.
+    /// This resource as it replaces `stored`. It keeps the switched-off settings that it omits, the
+    /// restricted namespaces but not their grants, and the withdrawn ones. It also keeps an edition
+    /// that the [migration](crate::migration) has yet to remove.
     #[must_use]
     pub fn keeping(mut self, stored: &Self) -> Self {
         if let (Spec::Defaults(new), Spec::Defaults(old)) = (&mut self.spec, &stored.spec) {
+            let if_off = |setting: Option<bool>| setting.filter(|is_on| !is_on);
+            new.bind_ipv6 = new.bind_ipv6.or_else(|| if_off(old.bind_ipv6));
+            new.links_leave_root = new
+                .links_leave_root
+                .or_else(|| if_off(old.links_leave_root));
             new.edition = new.edition.or(old.edition);
             for entry in restricted(stored) {
                 if new.namespaces.iter().all(|it| it.name != entry.name) {

@@ -48,37 +48,31 @@ pub struct AccessLogSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub name: Option<Name>,
     /// How the `access_log` of virtual hosts and routes affects this log.
     ///
     /// Default: `opt_out`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub mode: Option<LogMode>,
     /// Writes lines of text in this format.
     ///
     /// Default: `json`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub format: Option<LogFormat>,
     /// Writes JSON objects with only these fields.
     ///
     /// Default: all standard fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub fields: Option<LogFields>,
     /// The file to append to on each node. Its directory must exist. SIGUSR1 reopens it.
     ///
     /// Default: stdout.
     #[serde(default, alias = "file", skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub path: Option<LogPath>,
     /// Logs only what meets this condition, or any condition of this list.
     ///
     /// Default: everything is logged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub when: Option<LogConditions>,
 }
 
@@ -181,8 +175,7 @@ impl AccessLogSpec {
     }
 }
 
-/// Whatever version 0.1 can express is written as a keyword. Every other value has a field that is
-/// marked with `x-since`.
+/// A value that has a keyword is stored as that keyword.
 impl Serialize for AccessLogsSpec {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         match &*self.0 {

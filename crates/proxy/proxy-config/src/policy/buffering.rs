@@ -29,7 +29,6 @@ pub struct BufferingSpec {
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub require_length: Option<bool>,
     /// How far a response is read ahead of a slow client, so that the upstream is free sooner. No
     /// data is delayed.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::files::{Files, validate_file, validate_root};
+use super::files::{FileScope, Files, validate_file, validate_root};
 use crate::validation::Validator;
 use crate::value::is_default;
 use crate::value::status::StatusRange;
@@ -103,12 +103,12 @@ impl ErrorPageSpec {
         }
     }
 
-    pub(crate) fn compile_all(specs: &[Self], namespace: &Arc<str>) -> ErrorPages {
-        let pages = specs.iter().map(|it| it.compile(namespace));
+    pub(crate) fn compile_all(specs: &[Self], scope: &FileScope) -> ErrorPages {
+        let pages = specs.iter().map(|it| it.compile(scope));
         ErrorPages((!specs.is_empty()).then(|| Arc::new(pages.collect())))
     }
 
-    fn compile(&self, namespace: &Arc<str>) -> ErrorPage {
+    fn compile(&self, scope: &FileScope) -> ErrorPage {
         let Self {
             statuses,
             upstream,
@@ -123,7 +123,7 @@ impl ErrorPageSpec {
             html: parse(html.as_deref(), Format::Html),
             file: file
                 .as_ref()
-                .map(|it| Arc::new(Files::single(namespace, &it.root, &it.path))),
+                .map(|it| Arc::new(Files::single(scope, &it.root, &it.path))),
             json: parse(json.as_deref(), Format::Json),
         }
     }

@@ -33,7 +33,6 @@ pub struct FilesSpec {
     ///
     /// Default: the request's path, then `extensions`, then `index`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub candidates: Vec<CandidateSpec>,
     /// The extensions to try for a path that names no file: with `[html]`, `/about` serves
     /// `about.html`. At most 8.
@@ -66,13 +65,11 @@ pub struct FilesSpec {
     ///
     /// Default: `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub builtin_types: Option<bool>,
     /// The content type of a file whose extension has none.
     ///
     /// Default: `application/octet-stream`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub default_type: Option<HeaderText>,
 }
 
@@ -193,11 +190,7 @@ impl FilesSpec {
     }
 
     /// `None` if a reference is unresolved.
-    pub(crate) fn compile(
-        &self,
-        namespace: &Arc<str>,
-        secrets: &dyn SecretLookup,
-    ) -> Option<Files> {
+    pub(crate) fn compile(&self, scope: &FileScope, secrets: &dyn SecretLookup) -> Option<Files> {
         let Self {
             root,
             candidates,
@@ -230,7 +223,7 @@ impl FilesSpec {
         }
         all.extend(fallback.iter().map(|it| Candidate::new(Via::Fallback, it)));
         Some(Files {
-            namespace: namespace.clone(),
+            scope: scope.clone(),
             root: root.trim_end_matches('/').into(),
             candidates: all,
             is_listed: !candidates.is_empty(),
@@ -272,9 +265,9 @@ impl MaintenanceSpec {
         );
     }
 
-    pub(crate) fn compile(&self, namespace: &Arc<str>) -> Box<Maintenance> {
+    pub(crate) fn compile(&self, scope: &FileScope) -> Box<Maintenance> {
         Box::new(Maintenance {
-            file: Arc::new(Files::single(namespace, &self.root, &self.path)),
+            file: Arc::new(Files::single(scope, &self.root, &self.path)),
             is_success: self.status == Some(200),
         })
     }
@@ -385,11 +378,20 @@ impl Candidate {
     }
 }
 
+/// Where a resource may read files, within the directories that a node allows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FileScope {
+    /// That of the resource, which a node may confine to its own directory.
+    pub namespace: Arc<str>,
+    /// Whether a symbolic link may end outside the root.
+    pub links_leave_root: bool,
+}
+
 /// How a route finds the file for a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Files {
-    /// That of the resource, which a node may confine to its own directory.
-    pub namespace: Arc<str>,
+    /// What confines the root and its links.
+    pub scope: FileScope,
     /// An absolute path without a trailing slash.
     pub root: Arc<str>,
     /// In order.
@@ -407,13 +409,13 @@ pub struct Files {
 }
 
 impl Files {
-    /// The name in a `--files-root` that stands for [`Self::namespace`].
+    /// The name in a `--files-root` that stands for [`FileScope::namespace`].
     pub const NAMESPACE_PLACEHOLDER: &str = "{namespace}";
 
     /// The settings that serve the file at `path` for `/`.
-    pub(super) fn single(namespace: &Arc<str>, root: &str, path: &str) -> Self {
+    pub(super) fn single(scope: &FileScope, root: &str, path: &str) -> Self {
         Self {
-            namespace: namespace.clone(),
+            scope: scope.clone(),
             root: root.trim_end_matches('/').into(),
             candidates: vec![Candidate::new(Via::Fallback, path)],
             is_listed: false,

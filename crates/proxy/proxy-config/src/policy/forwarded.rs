@@ -83,9 +83,9 @@ pub struct ForwardingPolicy<'a> {
     pub hops: u32,
     /// Whether the forwarded headers of other peers are removed.
     pub removes_untrusted: bool,
-    /// Whether routes and built-in filters see the peer in `x-forwarded-for`. Under the default of
-    /// edition v0.2, their conditions and keys apply to the header as it was received.
-    pub appends_before_routing: bool,
+    /// Whether the peer is appended to `x-forwarded-for`, before routing. A local service and the
+    /// node of a caller are not hops.
+    pub appends_peer: bool,
 }
 
 impl ForwardingPolicy<'_> {

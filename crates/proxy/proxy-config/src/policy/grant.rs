@@ -38,13 +38,11 @@ pub struct GrantSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.6"))]
     pub skip_filters: Vec<Name>,
     /// `false` treats the namespace as if it had never been listed. Removing the entry does not.
     ///
     /// Default: `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.6"))]
     pub restricted: Option<bool>,
 }
 

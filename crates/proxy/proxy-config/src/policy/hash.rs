@@ -71,19 +71,16 @@ pub struct CookieSpec {
     ///
     /// Default: only the request's host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub domain: Option<String>,
     /// The `Secure` attribute of the generated cookie: browsers send it only over HTTPS.
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub secure: bool,
     /// The `SameSite` attribute of the generated cookie.
     ///
     /// Default: the browser's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub same_site: Option<SameSite>,
 }
 

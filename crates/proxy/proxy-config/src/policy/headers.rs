@@ -77,7 +77,6 @@ pub struct HeadersSpec {
         deserialize_with = "unless_empty",
         skip_serializing_if = "Option::is_none"
     )]
-    #[schemars(extend("x-since" = "0.3"))]
     pub response_on_success: Option<Box<HeaderEditsSpec>>,
 }
 
@@ -278,7 +277,7 @@ impl HeaderEditsSpec {
 }
 
 /// Whether `field` of a request's mutations may write this reserved header.
-pub(crate) fn is_forwarding_edit(field: &str, name: &HeaderName) -> bool {
+fn is_forwarding_edit(field: &str, name: &HeaderName) -> bool {
     matches!(
         (field, name.as_str()),
         ("set" | "add", "x-forwarded-for") | ("set", "x-forwarded-proto")

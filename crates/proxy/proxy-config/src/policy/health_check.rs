@@ -60,14 +60,12 @@ pub struct HealthCheckSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub steps: Option<Vec<ProbeStepSpec>>,
     /// Checks this port of each endpoint, with the cluster's `tls` and `proxy_protocol`. A Service
     /// has `probe_port` instead.
     ///
     /// Default: the endpoint's port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub port: Option<u16>,
     /// For `http` and `grpc`: the `Host` header.
     ///
@@ -98,7 +96,6 @@ pub struct HealthCheckSpec {
     ///
     /// Default: `[200-299]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub healthy_statuses: Option<Vec<StatusRange>>,
     /// A new endpoint gets no traffic, and does not count toward `panic_threshold`, until health
     /// checks first find it healthy. While no endpoint of the cluster (or subset) has been found
@@ -106,7 +103,6 @@ pub struct HealthCheckSpec {
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub hold_new_endpoints: Option<bool>,
     /// Only in a Cluster: an endpoint gets traffic only while the node's own checks find it
     /// healthy, even if that leaves none. There is no panic mode, and every node checks for itself.
@@ -114,7 +110,6 @@ pub struct HealthCheckSpec {
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub fail_closed: bool,
     /// Only in a Cluster: when an endpoint turns unhealthy, every node closes its TCP sessions,
     /// WebSockets and other tunnels to it. HTTP requests in flight continue, as do sessions that
@@ -122,7 +117,6 @@ pub struct HealthCheckSpec {
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub close_sessions: bool,
 }
 

@@ -9,8 +9,6 @@ use crate::validation::Validator;
 
 /// The default of `connections`, `pending` and `requests`.
 pub(crate) const DEFAULT_LIMIT: u32 = 65_536;
-/// Envoy's default for them, which applies before edition v0.5.
-pub(crate) const OLD_LIMIT: u32 = 1024;
 const DEFAULT_RETRIES: u32 = 3;
 /// In Envoy the retry budget is opt-in. Here it is always on, to prevent retry storms.
 const DEFAULT_RETRY_BUDGET: u8 = 20;
@@ -24,18 +22,18 @@ pub(crate) const SERVICE_LIMIT: u32 = 1 << 20;
 pub struct LimitsSpec {
     /// The maximum number of connections.
     ///
-    /// Default: `65536`, or `1024` before edition v0.5; for a Service, 1048576.
+    /// Default: `65536`; for a Service, 1048576.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connections: Option<u32>,
     /// The maximum number of requests waiting for a connection.
     ///
-    /// Default: `65536`, or `1024` before edition v0.5; for a Service, 1048576.
+    /// Default: `65536`; for a Service, 1048576.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<u32>,
     /// With `http: h2` or `auto`: the maximum number of requests in flight, including pending and
     /// mirrored ones. With `h1` each request needs a connection, so `connections` is the limit.
     ///
-    /// Default: `65536`, or `1024` before edition v0.5; for a Service, 1048576.
+    /// Default: `65536`; for a Service, 1048576.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<u32>,
     /// The maximum number of WebSockets, other upgrades and CONNECT tunnels. An established tunnel
@@ -44,7 +42,6 @@ pub struct LimitsSpec {
     ///
     /// Default: `65536`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub tunnels: Option<u32>,
     /// The number of concurrent retries that is always allowed.
     ///

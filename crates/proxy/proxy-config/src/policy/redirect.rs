@@ -42,7 +42,6 @@ pub struct RedirectSpec {
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub strip_port: bool,
     /// Replaces the whole path.
     ///

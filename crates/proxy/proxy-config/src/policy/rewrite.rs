@@ -66,14 +66,12 @@ pub struct RewriteSpec {
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub strip_port: bool,
     /// Rewrites the upstream's redirects and cookies to the scheme, host and path prefix that the
     /// client used. `{}` enables it.
     ///
     /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub response: Option<ResponseRewriteSpec>,
 }
 

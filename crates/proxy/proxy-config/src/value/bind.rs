@@ -84,7 +84,7 @@ impl fmt::Display for Bind {
 text_form!(
     Bind,
     "`:port` for the node's proxy address, or `ip:port`. `0.0.0.0` binds all IPv4 addresses and \
-     `[::]` all IPv6 addresses; `:port` serves both from edition v0.3 on.",
+     `[::]` all IPv6 addresses; `:port` serves both, unless the Defaults set `bind_ipv6: false`.",
     "^(.*:)?[0-9]+$",
     stored = |text| text.contains(':')
 );

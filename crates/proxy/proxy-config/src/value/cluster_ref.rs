@@ -117,7 +117,6 @@ impl JsonSchema for ClusterRef {
         "ClusterRef".into()
     }
 
-    /// An `x-since` here would hold back the whole field, so `newer_addresses` is the version gate.
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
         let name = generator.subschema_for::<Reference>();
         json_schema!({

@@ -3,8 +3,7 @@
 mod imported;
 mod properties;
 
-use proxy_config::compiled::Edition;
-use proxy_inspect::access::{Opening, opened, opened_in};
+use proxy_inspect::access::{Opening, opened};
 
 use crate::set;
 
@@ -210,20 +209,21 @@ LOGIN | {jwt: {issuer: me, audiences: [a], jwks: {url: 'https://id.test/k'}}} | 
 }
 
 #[test]
-fn a_lower_edition_is_a_lost_protection_but_an_omitted_one_is_kept() {
-    let listener = "{kind: Listener, name: web, bind: ':80', protocol: http}";
-    let named = set(&format!(
-        "{listener}\n---\n{{kind: Defaults, edition: v0.3}}"
-    ));
-    let unnamed = set(listener);
-    let rows = opened_in(Edition::V0_2, &named, &unnamed);
-    assert!(rows[0].text.contains("from v0.3 to v0.2") && !rows[0].is_grant);
-    assert!(rows[1].text.contains("forwarded headers") && !rows[1].is_grant);
-    let lowered = crate::with(&named, "{kind: Defaults, edition: v0.2}");
-    assert_eq!(opened(&named, &lowered), rows);
-    assert!(opened(&named, &unnamed).is_empty());
-    assert!(opened_in(Edition::V0_3, &named, &unnamed).is_empty());
-    assert!(opened(&unnamed, &named).is_empty());
+fn lifting_a_restriction_of_the_defaults_is_a_lost_protection() {
+    for (field, text) in [
+        ("bind_ipv6", "IPv6"),
+        ("links_leave_root", "symbolic links"),
+    ] {
+        let defaults = |value: bool| set(&format!("{{kind: Defaults, {field}: {value}}}"));
+        let (closed, open) = (defaults(false), defaults(true));
+        let rows = opened(&closed, &open);
+        assert_eq!(rows.len(), 1, "{rows:?}");
+        assert!(rows[0].text.contains(text) && !rows[0].is_grant);
+        let omitted = set("{kind: Defaults}");
+        assert_eq!(opened(&closed, &omitted), rows);
+        assert!(opened(&closed, &omitted.keeping_defaults_of(&closed)).is_empty());
+        assert!(opened(&open, &closed).is_empty() && opened(&omitted, &open).is_empty());
+    }
 }
 
 #[test]
@@ -232,7 +232,8 @@ fn lifting_a_restriction_is_a_lost_protection_but_removing_the_entry_is_not() {
     let lifted = set("{kind: Defaults, namespaces: [{name: shop, restricted: false}]}");
     let rows = opened(&listed, &lifted);
     assert!(rows.len() == 1 && rows[0].subject == "namespace shop" && !rows[0].is_grant);
-    assert!(opened(&listed, &set("{kind: Defaults}")).is_empty());
+    let removed = set("{kind: Defaults}").keeping_defaults_of(&listed);
+    assert!(opened(&listed, &removed).is_empty());
     assert!(opened(&lifted, &listed).is_empty());
 }
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use model::{ConfigRevision, Version};
+use model::ConfigRevision;
 use proxy_config::authorization::unauthorized_routes;
 use proxy_config::{
-    Compiled, ConfigSet, Kind, NodeClass, Selection, compile, newer_than, parse_documents,
-    parse_value, validate_config,
+    Compiled, ConfigSet, Kind, NodeClass, Selection, compile, parse_documents, parse_value,
+    validate_config,
 };
 
 use crate::{BASE, compiled, named, node, routed, set, texts, with, without};
@@ -50,7 +50,7 @@ fn an_address_compiles_like_a_cluster_with_that_endpoint() {
 }
 
 #[test]
-fn every_form_is_stored_as_written_and_needs_version_0_4() {
+fn every_form_is_stored_as_written() {
     let listener = |fields: &str| format!("{{kind: Listener, name: l, bind: ':81', {fields}}}");
     for document in [
         host("one", "to: '[::1]:80'"),
@@ -76,10 +76,6 @@ fn every_form_is_stored_as_written_and_needs_version_0_4() {
             parse_documents("out.yaml", &resource.to_yaml()).unwrap()[0],
             resource
         );
-
-        let errors = |minor| texts(&newer_than(Version { major: 0, minor }, &key, &stored));
-        assert!(errors(3)[0].contains("to: an address needs every node at version 0.4"));
-        assert!(errors(4).is_empty());
     }
 }
 

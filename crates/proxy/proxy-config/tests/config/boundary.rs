@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use proxy_config::compiled::Edition;
 use proxy_config::{Boundary, json_schema, validate_config};
 use serde_json::Value;
 
@@ -281,7 +280,7 @@ fn a_withdrawal_fails_only_the_uses_of_that_namespace() {
         let (old, new) = (validate(&shared), validate(&withdrawn));
         assert_eq!(new.withdrawals_since(&old), []);
         assert_eq!(new.withdrawal_warnings_since(&old).len(), 1);
-        assert_eq!(new.foreign_edge_routes_since(&old, Edition::LATEST), []);
+        assert_eq!(new.foreign_edge_routes_since(&old), []);
 
         let first = compiled(&shared);
         let next = |set, previous| {

@@ -1,6 +1,6 @@
 //! Routes by client address, and the settings that limit one client.
 
-use proxy_config::{newer_than, parse_documents, parse_value, validate_config};
+use proxy_config::{parse_documents, parse_value, validate_config};
 use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
 
 use crate::{BASE, compiled, set, texts, with};
@@ -63,7 +63,7 @@ fn errors_name_their_cause() {
 }
 
 #[test]
-fn stored_settings_parse_and_wait_for_older_nodes() {
+fn stored_settings_parse() {
     let key = &parse_documents("in.yaml", &host("routes: [to: a]")).unwrap()[0]
         .id()
         .key();
@@ -72,7 +72,6 @@ fn stored_settings_parse_and_wait_for_older_nodes() {
         "filters": [{"rate_limit": {"requests": 1, "per": "1s", "by": ["route", "user"]}}],
         "expect": [{"get": "/", "client_ip": "::1", "to": "a"}]}"#;
     parse_value(key, value).unwrap();
-    assert_eq!(newer_than("0.2".parse().unwrap(), key, value).len(), 2);
 }
 
 #[test]

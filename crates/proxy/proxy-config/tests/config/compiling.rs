@@ -6,7 +6,7 @@ use std::time::Duration;
 use model::ConfigRevision;
 use proptest::prelude::*;
 use proxy_config::compiled::{
-    Balance, CompiledConfig, Edition, EscapedSlashes, HealthCheckKind, PolicySource, Protocol,
+    Balance, CompiledConfig, Defaults, EscapedSlashes, HealthCheckKind, PolicySource, Protocol,
     RetryPolicy,
 };
 use proxy_config::{Compiled, ConfigSet, Kind, compile, diff, validate_config};
@@ -22,19 +22,19 @@ fn same<T>(one: &Arc<T>, other: &Arc<T>) -> bool {
 }
 
 #[test]
-fn the_first_edition_sets_the_compiled_defaults_unless_the_defaults_name_one() {
-    let limit = |compiled: &Compiled| {
-        let cluster = compiled.config.clusters.values().next().unwrap();
-        cluster.limits.connections
-    };
-    let old = compiled(&set(BASE));
-    let new = old.clone().with_first_edition(Edition::V0_5);
-    let named = next(&with(&set(BASE), "{kind: Defaults, edition: v0.4}"), &new);
-    let unnamed = next(&set(BASE), &named);
-    assert_eq!(
-        [&old, &new, &named, &unnamed].map(limit),
-        [1024, 65_536, 1024, 65_536]
-    );
+fn every_stored_edition_is_valid_and_has_no_effect() {
+    let expected = compiled(&set(BASE)).config.defaults.clone();
+    assert_eq!(*expected, Defaults::default());
+    for edition in ["v0.2", "v0.3", "v0.4", "v0.5"] {
+        let result = compiled(&with(
+            &set(BASE),
+            &format!("{{kind: Defaults, edition: {edition}}}"),
+        ));
+        assert_eq!(result.rejected, []);
+        assert_eq!(result.config.defaults, expected);
+        let cluster = result.config.clusters.values().next().unwrap();
+        assert_eq!(cluster.limits.connections, 65_536);
+    }
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn defaults_are_envoys_or_safer() {
             limits.retries,
             limits.retry_budget
         ),
-        (1024, 1024, 3, 20)
+        (65_536, 65_536, 3, 20)
     );
     let probe = a.probe.as_ref().unwrap();
     assert_eq!(
@@ -80,16 +80,13 @@ fn defaults_are_envoys_or_safer() {
     let (_, route) = hosts[0].routes().next().unwrap();
     assert_eq!(
         (route.limits.timeout, &*route.retry),
-        (Some(Duration::from_secs(15)), &RetryPolicy::BUILT_IN)
+        (Some(Duration::from_secs(300)), &RetryPolicy::BUILT_IN)
     );
     let Protocol::Tcp(raw) = &compiled.config.listeners[&named("raw")].protocol else {
         panic!()
     };
     assert_eq!(raw.idle_timeout, Some(Duration::from_secs(3600)));
-    assert_eq!(
-        *compiled.config.defaults,
-        proxy_config::compiled::Defaults::default()
-    );
+    assert_eq!(*compiled.config.defaults, Defaults::default());
 }
 
 #[test]

@@ -156,8 +156,8 @@ fn explains_requests_that_match_nothing() {
             "404: no virtual host of this listener serves other.test",
         ),
         (
-            "http://shop.test/a%2Fb",
-            "400: invalid path: it has an escaped slash",
+            "http://shop.test/api%2Fb",
+            "400: the path has an escaped slash",
         ),
         (
             "http://shop.test/../x",

@@ -1,6 +1,5 @@
 //! Lists of filters: validation, `explain`, `graph`, and what changes between revisions.
 
-use proxy_config::compiled::Edition;
 use proxy_config::filter::FilterKind;
 use proxy_config::{ConfigSet, compile, parse_documents, validate_config};
 use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
@@ -175,8 +174,8 @@ fn only_the_filters_of_a_changed_resource_are_reported_as_changed() {
 }
 
 #[test]
-fn the_default_of_max_stale_follows_the_edition() {
-    for (field, expected) in [("", [720, 1]), (", max_stale: 2h", [2, 2])] {
+fn max_stale_is_one_hour_by_default() {
+    for (field, expected) in [("", 1), (", max_stale: 2h", 2)] {
         let set = crate::set(&format!(
             "{{kind: Secret, name: login, values: {{cookie: {}}}}}\n---\n\
              {{kind: Listener, name: web, bind: ':80', protocol: http, filters: [oidc: {{\
@@ -188,7 +187,6 @@ fn the_default_of_max_stale_follows_the_edition() {
         let FilterKind::Oidc(oidc) = &config.filters.iter().next().unwrap().kind else {
             panic!("expected oidc");
         };
-        let hours = [Edition::V0_3, Edition::V0_4].map(|it| oidc.max_stale(it).as_secs() / 3600);
-        assert_eq!(hours, expected);
+        assert_eq!(oidc.max_stale.as_secs(), expected * 3600);
     }
 }

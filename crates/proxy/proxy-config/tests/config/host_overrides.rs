@@ -1,6 +1,6 @@
 //! What a virtual host or route overrides: access logs, trace sampling and escaped slashes.
 
-use proxy_config::{newer_than, parse_documents, validate_config};
+use proxy_config::{parse_documents, validate_config};
 use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
 
 use crate::{BASE, compiled, set, texts, with};
@@ -54,31 +54,4 @@ fn warnings_explain_and_expect_follow_the_overrides() {
     let refusing = with(&config, &host(&fields.replace("keep", "refuse")));
     let errors = texts(&validate_config(&refusing).unwrap_err());
     assert!(errors[0].contains("/b%2Fc gets a 400"), "{errors:?}");
-}
-
-#[test]
-fn new_variables_wait_for_version_0_3() {
-    let edits = r#""headers": {"response": {"set": {"a": "VALUE"}}}"#;
-    for (key, fields) in [
-        ("Defaults/default", r#""access_log": {"format": "VALUE"}"#),
-        ("Cluster/a", r#""endpoints": ["10.0.0.1:1"], EDITS"#),
-        ("Listener/a", r#""bind": ":80", "protocol": "http", EDITS"#),
-        (
-            "VirtualHost/a",
-            r#""domains": ["a"], "routes": [{"to": "a", EDITS}]"#,
-        ),
-    ] {
-        let (kind, name) = key.split_once('/').unwrap();
-        for (variable, is_new) in [
-            ("%DOWNSTREAM_PEER_SUBJECT% %%HOSTNAME%%", false),
-            ("%DOWNSTREAM_PEER_SERIAL%", true),
-            ("%TRACE_ID%", kind != "Defaults"),
-        ] {
-            let fields = fields.replace("EDITS", edits).replace("VALUE", variable);
-            let value = format!(r#"{{"kind": "{kind}", "name": "{name}", {fields}}}"#);
-            let key = format!("/skein/config/default/{key}");
-            let errors = newer_than("0.2".parse().unwrap(), &key, value.as_bytes());
-            assert_eq!(errors.len(), usize::from(is_new), "{value}: {errors:?}");
-        }
-    }
 }

@@ -112,16 +112,16 @@ fn explain_follows_the_url_rules_and_knows_where_the_timeout_ends() {
         explain(&config, &request, &|_, _| EndpointHealth::default())
     };
     assert!(
-        explained("", "/a?é")
+        explained("lenient_urls: false", "/a?é")
             .outcome
             .ends_with("see `lenient_urls`")
     );
     assert!(
-        explained("", "/a%2fb")
+        explained("escaped_slashes: refuse", "/a%2fb")
             .outcome
             .ends_with("see `escaped_slashes`")
     );
-    let lenient = explained("lenient_urls: true", "/a/é%");
+    let lenient = explained("", "/a/é%");
     assert_eq!(lenient.path, "/a/%C3%A9%25");
     assert!(lenient.to_string().contains("URLs may have raw UTF-8"));
     assert!(lenient.chosen.unwrap().timeout_ends_at_head);

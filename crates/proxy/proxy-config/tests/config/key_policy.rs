@@ -1,9 +1,7 @@
 //! The `KeyPolicy` kind, and its check of values.
 
 use proxy_config::resource::Spec;
-use proxy_config::{
-    NodeClass, Resource, Selection, newer_than, parse_documents, parse_value, validate_config,
-};
+use proxy_config::{NodeClass, Resource, Selection, parse_documents, parse_value, validate_config};
 use serde_json::{Value, json};
 
 use crate::{set, texts};
@@ -46,14 +44,8 @@ fn the_stored_form_has_the_schema_of_values_and_what_the_store_reads() {
 }
 
 #[test]
-fn version_0_4_never_receives_a_policy() {
+fn an_agent_never_receives_a_policy() {
     let policy = parse("prefix: a/, history: {}").unwrap();
-    let errors = newer_than(
-        "0.4".parse().unwrap(),
-        &policy.key(),
-        &policy.canonical_json(),
-    );
-    assert_eq!(errors.len(), 1);
     let mut selection = Selection::new(NodeClass::default());
     selection.advance(&set(&policy.to_yaml()));
     assert!(selection.resources().is_empty());

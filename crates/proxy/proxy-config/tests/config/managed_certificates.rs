@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use model::Version;
 use proxy_config::compiled::{AcmeIssuer, ChallengeType, Issuer, managed_certificates};
 use proxy_config::{
-    ConfigSet, Kind, Selection, SelectorTerms, compile, newer_than, parse_documents,
-    validate_config,
+    ConfigSet, Kind, Selection, SelectorTerms, compile, parse_documents, validate_config,
 };
 
 use crate::{compiled, node, set, texts, with, without};
@@ -41,7 +39,7 @@ fn acme(set: &ConfigSet) -> Arc<AcmeIssuer> {
 }
 
 #[test]
-fn the_short_form_is_canonical_and_waits_for_version_0_2() {
+fn the_short_form_is_canonical() {
     for tls in [
         "auto",
         "AUTO",
@@ -53,12 +51,6 @@ fn the_short_form_is_canonical_and_waits_for_version_0_2() {
             .remove(0);
         let json = String::from_utf8(resource.canonical_json()).unwrap();
         assert_eq!(json.contains(r#""tls":"auto""#), !tls.contains("sni"));
-        let errors = newer_than(
-            Version { major: 0, minor: 1 },
-            &resource.key(),
-            json.as_bytes(),
-        );
-        assert_eq!(errors.len(), 1, "{tls}: {errors:?}");
     }
 }
 
@@ -207,10 +199,6 @@ fn dns_01_adds_wildcards_and_its_key_is_not_selected_for_agents() {
         format!("{{kind: Defaults, {settings}}}"),
         listener(&format!("{{issuer: auto, {settings}}}")),
     ] {
-        let resource = parse_documents("in.yaml", &text).unwrap().remove(0);
-        let (old, json) = (Version { major: 0, minor: 2 }, resource.canonical_json());
-        assert_eq!(newer_than(old, &resource.key(), &json).len(), 1);
-
         let set = with(&site("auto", "['*.a.test', '*.ba.test', b.test]"), &text);
         let errors = texts(&validate_config(&set).unwrap_err());
         assert!(errors[0].contains("there is no Secret"), "{errors:?}");

@@ -106,7 +106,7 @@ fn route_timeouts_are_explained_and_default_to_none() {
     let text = explained("to: a, idle_timeout: 1m, max_stream_duration: 10m").to_string();
     assert!(
         text.contains(
-            "\ntimeout 15s for the response head\nidle timeout 1m\nmax stream duration 10m\n"
+            "\ntimeout 5m for the response head\nidle timeout 1m\nmax stream duration 10m\n"
         ),
         "{text}"
     );

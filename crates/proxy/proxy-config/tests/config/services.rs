@@ -5,12 +5,12 @@ mod ports;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use model::{ConfigRevision, Version};
+use model::ConfigRevision;
 use proptest::prelude::*;
 use proxy_config::compiled::{CompiledConfig, Instance, Labels, ServiceProtocol, UnixUser};
 use proxy_config::{
     Change, Compiled, ConfigSet, Kind, Registration, Registry, Selection, SelectorTerms,
-    check_registration, compile, newer_than, parse_documents, registration_key, validate_config,
+    check_registration, compile, parse_documents, registration_key, validate_config,
 };
 use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
 use proxy_inspect::graph::graph;
@@ -208,7 +208,7 @@ fn a_route_under_skein_keeps_the_upgrades_of_its_service_and_has_no_timeout() {
     let first = compiled(&documents(&[API, hosts[0], hosts[1]]));
     assert_eq!(settings(&first, "calls", 0), (Some(2), false, true));
     assert_eq!(settings(&first, "calls", 1), (None, true, false));
-    assert_eq!(settings(&first, "site", 0), (Some(15), false, false));
+    assert_eq!(settings(&first, "site", 0), (Some(300), true, true));
 
     let changed = "{kind: Service, name: api, upgrades: [chat]}";
     let second = next(&documents(&[changed, hosts[0], hosts[1]]), &first);
@@ -217,16 +217,19 @@ fn a_route_under_skein_keeps_the_upgrades_of_its_service_and_has_no_timeout() {
 
 #[test]
 fn a_cluster_named_service_keeps_its_weight() {
-    let needs_0_2 = |to: &str| {
+    let names_service = |to: &str| {
         let text = format!("{{kind: Listener, name: l, bind: ':1', protocol: tcp, to: {to}}}");
         let listener = &parse_documents("in.yaml", &text).unwrap()[0];
         let stored = listener.canonical_json();
         let read = proxy_config::parse_value(&listener.key(), &stored).unwrap();
         assert_eq!(read, *listener);
-        !newer_than(Version { major: 0, minor: 1 }, &listener.key(), &stored).is_empty()
+        let references = read.spec.references(read.namespace());
+        references
+            .iter()
+            .any(|reference| reference.target.kind == Kind::Service)
     };
-    assert!(!needs_0_2("{service: 3, other: 1}") && !needs_0_2("{service: 3}"));
-    assert!(needs_0_2("{service: db}") && needs_0_2("[{service: db}, {cluster: a}]"));
+    assert!(!names_service("{service: 3, other: 1}") && !names_service("{service: 3}"));
+    assert!(names_service("{service: db}") && names_service("[{service: db}, {cluster: a}]"));
 }
 
 #[test]

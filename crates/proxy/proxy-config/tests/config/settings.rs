@@ -5,12 +5,12 @@ mod values;
 
 use std::sync::Arc;
 
-use model::{ConfigRevision, Version};
+use model::ConfigRevision;
 use proptest::prelude::*;
 use proxy_config::settings::{OnChange, ReloadSignal, SettingValue, is_valid_file_name};
 use proxy_config::{
-    Compiled, ConfigSet, Kind, Pattern, Selection, SelectorTerms, compile, newer_than,
-    parse_documents, parse_value, validate_config,
+    Compiled, ConfigSet, Kind, Pattern, Selection, SelectorTerms, compile, parse_documents,
+    parse_value, validate_config,
 };
 use serde_json::json;
 
@@ -200,19 +200,6 @@ fn settings_and_their_secrets_follow_the_nodes_of_their_service() {
     }
     terms.advance(&without(&config, Kind::Settings, "api"));
     assert!(!terms.mentions(&agent.node));
-}
-
-#[test]
-fn settings_need_version_0_3() {
-    let errors = newer_than(
-        Version { major: 0, minor: 2 },
-        "/skein/config/default/Settings/a",
-        b"{}",
-    );
-    assert!(
-        errors[0].message.starts_with("this kind needs"),
-        "{errors:?}"
-    );
 }
 
 #[test]

@@ -21,8 +21,8 @@ fn upgrades(fields: &str) -> (Upgrades, String) {
 }
 
 #[test]
-fn upgrades_are_disabled_unless_listed() {
-    let (none, text) = upgrades("to: a");
+fn a_list_of_upgrades_allows_only_those() {
+    let (none, text) = upgrades("to: a, upgrades: []");
     assert!(none.is_empty() && !none.connect() && none.protocol("websocket").is_none());
     assert!(!text.contains("upgrades:"), "{text}");
     let (some, text) = upgrades("to: a, upgrades: [WebSocket, spdy/3.1, CONNECT]");
@@ -38,7 +38,8 @@ fn upgrades_are_disabled_unless_listed() {
 #[test]
 fn explain_shows_the_response_to_a_rejected_upgrade() {
     for (fields, connect, websocket) in [
-        ("to: a", "respond 405", "respond 403"),
+        ("to: a", "respond 405", "matches: forward to"),
+        ("to: a, upgrades: []", "respond 405", "respond 403"),
         (
             "to: a, upgrades: [connect, websocket]",
             "matches: forward to",
@@ -111,8 +112,4 @@ fn a_wildcard_allows_what_could_be_listed() {
         assert_eq!(any.protocol(name), None, "{name}");
     }
     assert!(!any.connect());
-    let host = parse_documents("a", &host(fields)).unwrap().remove(0);
-    let errors =
-        proxy_config::newer_than("0.3".parse().unwrap(), &host.key(), &host.canonical_json());
-    assert_eq!(errors.len(), 1, "{errors:?}");
 }

@@ -1,4 +1,4 @@
-//! Every kind, field and keyword that a release did not have declares the version that added it.
+//! Every kind, field and keyword that the previous release did not have declares the version that added it.
 
 use std::collections::BTreeSet;
 
@@ -7,11 +7,10 @@ use proxy_config::{json_schema, newer_than, parse_documents};
 use serde_json::Value;
 
 /// Collects what the schema offers to one release, as `Kind`, `Kind.path` and `Kind.path=keyword`.
+/// The content of a named type is listed once, below `#Type`.
 struct Walk<'a> {
     root: &'a Value,
     release: Version,
-    /// Lists the content of each named type once, below `#Type`, instead of wherever it is used.
-    by_type: bool,
     found: BTreeSet<String>,
 }
 
@@ -35,9 +34,7 @@ impl Walk<'_> {
         if let Some(reference) = schema["$ref"].as_str() {
             let definition = self.root.pointer(&reference[1..]).unwrap();
             let name = reference.replace("/$defs/", "");
-            if !self.by_type {
-                self.visit(definition, path);
-            } else if !self.found.contains(&name) {
+            if !self.found.contains(&name) {
                 self.visit(definition, &name);
             }
         }
@@ -51,56 +48,43 @@ impl Walk<'_> {
 }
 
 #[test]
-fn everything_newer_than_a_release_declares_its_version() {
-    // These lists change only when a type is renamed. From 0.2 on, a type may contain itself.
-    let releases = [
-        ("0.1", include_str!("version-0.1.txt")),
-        ("0.2", include_str!("version-0.2.txt")),
-        ("0.3", include_str!("version-0.3.txt")),
-        ("0.4", include_str!("version-0.4.txt")),
-        ("0.5", include_str!("version-0.5.txt")),
-    ];
+fn everything_newer_than_the_previous_release_declares_its_version() {
+    // This list changes only when a type is renamed.
+    let accepted = BTreeSet::from_iter(include_str!("version-0.6.txt").lines().map(str::to_owned));
     let schema = json_schema();
-    for (release, accepted) in releases {
-        let mut walk = Walk {
-            root: &schema,
-            release: release.parse().unwrap(),
-            by_type: accepted.starts_with('#'),
-            found: BTreeSet::new(),
-        };
-        for kind in schema["oneOf"].as_array().unwrap() {
-            walk.visit(kind, kind["title"].as_str().unwrap());
-        }
-        let accepted: BTreeSet<String> = accepted.lines().map(str::to_owned).collect();
-        let new: Vec<_> = walk.found.difference(&accepted).collect();
-        assert!(
-            new.is_empty(),
-            r#"add #[schemars(extend("x-since" = "{}"))] to {new:#?}"#,
-            Version::CURRENT
-        );
-        let removed: Vec<_> = accepted.difference(&walk.found).collect();
-        assert!(removed.is_empty(), "version {release} accepts {removed:#?}");
+    let mut walk = Walk {
+        root: &schema,
+        release: "0.6".parse().unwrap(),
+        found: BTreeSet::new(),
+    };
+    for kind in schema["oneOf"].as_array().unwrap() {
+        walk.visit(kind, kind["title"].as_str().unwrap());
     }
+    let new: Vec<_> = walk.found.difference(&accepted).collect();
+    assert!(
+        new.is_empty(),
+        r#"add #[schemars(extend("x-since" = "{}"))] to {new:#?}"#,
+        Version::CURRENT
+    );
+    let removed: Vec<_> = accepted.difference(&walk.found).collect();
+    assert!(removed.is_empty(), "version 0.6 accepts {removed:#?}");
 }
 
 #[test]
-fn a_log_condition_with_the_loop_flag_waits_for_version_0_6() {
-    let errors = |flag: &str, mesh: &str| {
-        let yaml = format!("{{kind: Defaults, access_log: {{when: [{{flags: [UH, {flag}]}}]}}}}");
+fn a_new_field_waits_for_its_version() {
+    for (field, waits) in [
+        ("bind_ipv6", true),
+        ("links_leave_root", true),
+        ("lenient_urls", false),
+    ] {
+        let yaml = format!("{{kind: Defaults, {field}: false}}");
         let resource = parse_documents("test", &yaml).unwrap().remove(0);
-        newer_than(
-            mesh.parse().unwrap(),
-            &resource.key(),
-            &resource.canonical_json(),
-        )
-        .len()
-    };
-    assert_eq!(
-        [
-            errors("LD", "0.5"),
-            errors("LD", "0.6"),
-            errors("FF", "0.5")
-        ],
-        [1, 0, 0]
-    );
+        let (key, value) = (resource.key(), resource.canonical_json());
+        let errors = |mesh: &str| newer_than(mesh.parse().unwrap(), &key, &value).len();
+        assert_eq!(
+            [errors("0.6"), errors("0.7")],
+            [usize::from(waits), 0],
+            "{field}"
+        );
+    }
 }

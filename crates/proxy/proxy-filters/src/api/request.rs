@@ -7,7 +7,7 @@ use std::rc::Rc;
 use http::{HeaderName, Method, Version};
 use http_head::HeaderList;
 use proxy_config::Conditions;
-use proxy_config::compiled::{Edition, ResourceName, Route};
+use proxy_config::compiled::{ResourceName, Route};
 use tls::{Negotiated, PeerIdentity};
 use tokio::time::Instant;
 
@@ -46,11 +46,6 @@ pub trait Request {
     /// The headers, without the forwarded headers that the listener removes. Use
     /// [`Request::client_ip`] and [`Request::scheme`] instead of parsing the others.
     fn headers(&self) -> &HeaderList;
-
-    /// The peer's address, if it is appended to `X-Forwarded-For` only after the filters.
-    fn unlisted_peer(&self) -> Option<&str> {
-        None
-    }
 
     /// The headers, for editing. The first call copies them. A header that is set here reaches the
     /// upstream even if the client lists it in `Connection`. Edits to `Host`, `X-Request-Id` and the
@@ -98,11 +93,6 @@ pub trait Request {
 
     /// The identity in the client's verified certificate, if it presented one.
     fn peer_identity(&self) -> Option<&PeerIdentity>;
-
-    /// The edition whose defaults apply.
-    fn edition(&self) -> Edition {
-        Edition::LATEST
-    }
 
     /// The route.
     fn route(&self) -> &Route;

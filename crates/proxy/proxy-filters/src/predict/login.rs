@@ -1,13 +1,12 @@
 //! Authenticates a sampled request. The identity that was verified stands in for its credentials.
 
-use http::header::COOKIE;
 use proxy_config::filter::credentials::{CredentialPolicy, Source};
 use proxy_config::filter::{FilterConfig, FilterKind};
 use serde_json::Value;
 
 use super::input::{SampledRequest, Seen};
 use super::step::Step;
-use crate::facts::{Facts as _, any};
+use crate::facts::any;
 use crate::{jwt, oidc};
 
 fn policy(filter: &FilterConfig) -> Option<&CredentialPolicy> {
@@ -45,9 +44,9 @@ pub(super) fn authenticate<'a>(
     {
         return Some(match policy(filter) {
             Some(policy) if policy.is_optional => Step::Pass,
-            Some(_) => Step::deny(401, "no credentials for", false),
+            Some(_) => Step::deny(401, "no credentials for"),
             // A browser would get a redirect instead of the 401, but not its page either.
-            None => Step::deny(401, "no session for", seen.header(&COOKIE).is_none()),
+            None => Step::deny(401, "no session for"),
         });
     }
     let has_token = matches!(filter.kind, FilterKind::Jwt(_) | FilterKind::Oidc(_));
@@ -63,7 +62,7 @@ pub(super) fn authenticate<'a>(
         (FilterKind::ApiKey(old), FilterKind::ApiKey(new)) => {
             let key = old.keys.get(user?)?;
             let Some((name, _)) = new.keys.iter().find(|it| it.1 == key) else {
-                return Some(Step::deny(401, "unknown API key for", true));
+                return Some(Step::deny(401, "unknown API key for"));
             };
             seen.user = Some(Some(name.as_str()));
             None
@@ -72,16 +71,16 @@ pub(super) fn authenticate<'a>(
             let name = user.filter(|it| old.users.0.contains_key(*it))?;
             seen.user = Some(user);
             let is_removed = !new.users.0.contains_key(name);
-            is_removed.then(|| Step::deny(401, "unknown user for", true))
+            is_removed.then(|| Step::deny(401, "unknown user for"))
         }
         (FilterKind::Jwt(_), FilterKind::Jwt(new)) => {
             (seen.user, seen.token) = (user.map(Some), Some(Some(notes)));
             let issuer = notes.claim("iss")?.and_then(Value::as_str);
             let Some(provider) = jwt::provider_of(new, issuer) else {
-                return Some(Step::deny(401, "wrong issuer for", true));
+                return Some(Step::deny(401, "wrong issuer for"));
             };
             let is_wrong = !jwt::allows_audience(&new.providers[provider], notes.claim("aud")?);
-            is_wrong.then(|| Step::deny(401, "wrong audience for", true))
+            is_wrong.then(|| Step::deny(401, "wrong audience for"))
         }
         (FilterKind::Oidc(old), FilterKind::Oidc(new)) => {
             // Other settings may bring other claims with the next login.

@@ -15,19 +15,13 @@ pub enum Step {
         status: u16,
         /// Reads well before the filter's name, such as `denied by`.
         reason: &'static str,
-        /// Skein 0.3 did not predict this.
-        is_new: bool,
     },
     /// It replies with this status to this share of the requests.
     Abort(u16, f64),
 }
 
 impl Step {
-    pub(super) fn deny(status: u16, reason: &'static str, is_new: bool) -> Self {
-        Self::Deny {
-            status,
-            reason,
-            is_new,
-        }
+    pub(super) fn deny(status: u16, reason: &'static str) -> Self {
+        Self::Deny { status, reason }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proxy_config::analysis::may_overlap;
 use proxy_config::compiled::{
-    Defaults, Edition, ForwardedClientCert, ForwardingPolicy, ProxyProtocolPolicy,
+    Defaults, ForwardedClientCert, ForwardingPolicy, ProxyProtocolPolicy,
 };
 use proxy_config::resource::{
     ClientCertificateMode, ClientCertificateSpec, ClusterSpec, ClusterTlsSpec, ListenerProtocol,
@@ -16,7 +16,6 @@ use super::clients::is_specific;
 use super::findings::{Findings, Gap, added};
 
 pub(super) fn compare(
-    first_edition: Edition,
     before: &ConfigSet,
     after: &ConfigSet,
     changed: &[ResourceId],
@@ -38,10 +37,9 @@ pub(super) fn compare(
                     let mut gaps = listener_gaps(old, new);
                     if old.is_http() && new.is_http() {
                         let (old, new) = (old.client_settings(), new.client_settings());
-                        let edition = |it: &Defaults| it.edition.unwrap_or(first_edition);
                         gaps.extend(forwarding_gaps(
-                            old.forwarding(&old_defaults, edition(&old_defaults)),
-                            new.forwarding(&new_defaults, edition(&new_defaults)),
+                            old.forwarding(&old_defaults),
+                            new.forwarding(&new_defaults),
                         ));
                     }
                     findings.add_all(id, gaps, &format!("{} {:?}", new.bind, resource.nodes()));
@@ -87,7 +85,6 @@ fn add_ca_grants(after: &ConfigSet, secrets: &BTreeSet<&ResourceId>, findings: &
 fn defaults(set: &ConfigSet) -> Defaults {
     match set.of_kind(Kind::Defaults).next().map(|it| &it.spec) {
         Some(Spec::Defaults(spec)) => Defaults {
-            edition: spec.edition,
             trusted_hops: spec.trusted_hops.unwrap_or(0),
             trusted_proxies: spec.trusted_proxies.as_deref().map(NetworkSet::new),
             ..Defaults::default()
@@ -245,7 +242,7 @@ fn forwarding_gaps(old: ForwardingPolicy<'_>, new: ForwardingPolicy<'_>) -> Vec<
         proxies: _,
         hops,
         removes_untrusted,
-        appends_before_routing: _,
+        appends_peer: _,
     } = new;
     let mut gaps = trust_gaps(trusted_peers(old), trusted_peers(new), "forwarded headers");
     if old.trusts_any() && new.trusts_any() && hops > old.hops.max(1) {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use proxy_config::compiled::{
-    ClientTimeouts, Defaults, Edition, Http2Options, HttpListener, Listener, Protocol,
+    ClientTimeouts, Defaults, Http2Options, HttpListener, Listener, Protocol,
 };
 use proxy_config::{NetworkSet, Time};
 use serde::{Deserialize, Serialize};
@@ -78,7 +78,7 @@ pub struct ExplainedClients {
 }
 
 impl ExplainedListener {
-    pub(super) fn new(listener: &Listener, defaults: &Defaults, edition: Edition) -> Self {
+    pub(super) fn new(listener: &Listener, defaults: &Defaults) -> Self {
         let Listener {
             name,
             bind,
@@ -100,7 +100,7 @@ impl ExplainedListener {
             handshake_timeout: tls.as_ref().map(|tls| Time(tls.handshake_timeout)),
             http3_port: listener.advertised_port(bind.port()),
             clients: match protocol {
-                Protocol::Http(http) => Some(ExplainedClients::new(http, defaults, edition)),
+                Protocol::Http(http) => Some(ExplainedClients::new(http, defaults)),
                 Protocol::Tcp(_) | Protocol::Udp(_) | Protocol::TlsPassthrough(_) => None,
             },
             drain_timeout: Some(Time(defaults.drain_timeout)),
@@ -110,7 +110,7 @@ impl ExplainedListener {
 }
 
 impl ExplainedClients {
-    fn new(http: &HttpListener, defaults: &Defaults, edition: Edition) -> Self {
+    fn new(http: &HttpListener, defaults: &Defaults) -> Self {
         let clients = &http.clients;
         let ClientTimeouts {
             head,
@@ -119,7 +119,7 @@ impl ExplainedClients {
             spares_quiet_streams: _,
             request,
         } = clients.timeouts(defaults);
-        let forwarding = clients.forwarding(defaults, edition);
+        let forwarding = clients.forwarding(defaults);
         let proxies = forwarding.proxies.map_or(&[][..], NetworkSet::networks);
         let sni_domains = clients.sni_domains.iter().flat_map(|it| it.domains());
         Self {

@@ -97,9 +97,7 @@ impl ExplainRequest {
 
     /// The headers, with `unknown` (RFC 7239, 6.2) where routes would see the peer's address.
     pub(crate) fn routed_headers(&self, policy: ForwardingPolicy<'_>) -> TextHeaders {
-        let peer = policy
-            .appends_before_routing
-            .then_some((FORWARDED_FOR, "unknown"));
+        let peer = policy.appends_peer.then_some((FORWARDED_FOR, "unknown"));
         let own = self.headers.iter().map(|(name, value)| (&**name, &**value));
         let own = own.filter(|(name, _)| !self.is_removed_by_connection(name));
         own.chain(peer).collect()

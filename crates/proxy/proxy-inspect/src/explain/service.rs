@@ -113,7 +113,7 @@ impl Explanation {
             filters: [].into(),
             http2: Default::default(),
             http3: None,
-            clients: ClientSettings::for_service_calls(config.edition()),
+            clients: ClientSettings::for_service_calls(),
         };
         let downstream = Downstream::Service {
             is_port_gone: false,

@@ -33,7 +33,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
         "Metadata: schema namespace name labels annotations owner
         Secret: kind
         Plugin: kind
-        Defaults: kind access_log traffic_sample
+        Defaults: kind edition access_log traffic_sample
         VirtualHost: access_log expect
         RouteSpec: access_log
         AccessLogSpec: name mode format fields path when
@@ -53,7 +53,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
     ),
     (
         Class::Replayed,
-        "Defaults: max_request_body max_head_size
+        "Defaults: max_request_body max_head_size bind_ipv6 links_leave_root
         Listener: kind routes to sni_domains
         TlsRouteSpec: match to
         TlsMatchSpec: server_names alpn
@@ -106,7 +106,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
     (
         Class::Traffic(Traffic::Requests),
         "Metadata: nodes
-        Defaults: edition route_timeout buffering connect_timeout trusted_proxies trusted_hops
+        Defaults: route_timeout buffering connect_timeout trusted_proxies trusted_hops
             escaped_slashes lenient_urls head_timeout request_timeout tracing namespaces
         GrantSpec: name node_upstreams restricted
         Cluster: withdrawn_namespaces

@@ -3,8 +3,8 @@
 //! | endpoint | socket |
 //! |---|---|
 //! | an instance in a network namespace | from its [`SocketSource`], and only for its own Service |
-//! | an instance on IPv4 loopback | from 127.0.0.6, with edition v0.3 |
-//! | an instance of another namespace | refused, with edition v0.3 |
+//! | an instance on IPv4 loopback | from 127.0.0.6 |
+//! | an instance of another namespace | refused |
 //! | on this machine, for a team without a grant | refused |
 //! | any other | an ordinary one |
 
@@ -18,9 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard};
-use proxy_config::compiled::{
-    CompiledConfig, Edition, Endpoint, Instance, ResourceName, is_workload_ip,
-};
+use proxy_config::compiled::{CompiledConfig, Endpoint, Instance, ResourceName, is_workload_ip};
 use proxy_filters::DialPolicy;
 use tokio::net::TcpStream;
 
@@ -45,7 +43,6 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    edition: Edition,
     claims: Claims,
     teams: Teams,
 }
@@ -102,10 +99,9 @@ impl LocalDialer {
     }
 
     pub(crate) fn apply(&self, config: &CompiledConfig) {
-        let (edition, teams) = (config.edition(), teams_of(config));
-        let is_known = |state: &State| state.edition == edition && state.teams == teams;
-        if !is_known(&self.read()) {
-            self.edit(|state| (state.edition, state.teams) = (edition, teams));
+        let teams = teams_of(config);
+        if self.read().teams != teams {
+            self.edit(|state| state.teams = teams);
         }
     }
 
@@ -210,9 +206,6 @@ impl Dialer {
         }
         let claims = {
             let state = self.local.read();
-            if state.edition < Edition::V0_3 {
-                return Access::Direct;
-            }
             let claims = state.claims.at(socket.is_none().then(|| address.port()));
             claims.filter(|it| it.source.is_none()).cloned().collect()
         };

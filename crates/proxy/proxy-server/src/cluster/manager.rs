@@ -302,11 +302,6 @@ impl ManagerThread {
                 self.add_cluster(cluster, shared, previous);
             }
         }
-        if config.edition() != before.edition() {
-            for key in shared_clusters.keys() {
-                self.merge_discovered(key);
-            }
-        }
     }
 
     /// Adds a new or recompiled cluster, keeping the outlier and hold state of `previous`.
@@ -322,7 +317,7 @@ impl ManagerThread {
             .unwrap_or_default();
         let mut managed = ManagedCluster {
             configured: cluster.clone(),
-            cluster: self.discovery.merge(cluster, self.config.edition()),
+            cluster: self.discovery.merge(cluster),
             shared: shared.clone(),
             detector,
             hold: passed,
@@ -354,8 +349,7 @@ impl ManagerThread {
         let Some(managed) = self.clusters.get_mut(key) else {
             return;
         };
-        let edition = self.config.edition();
-        let cluster = self.discovery.merge(&managed.configured, edition);
+        let cluster = self.discovery.merge(&managed.configured);
         if cluster.endpoints == managed.cluster.endpoints
             && cluster.overprovisioning_factor == managed.cluster.overprovisioning_factor
         {

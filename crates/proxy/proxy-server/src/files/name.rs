@@ -2,7 +2,7 @@
 
 use http::{HeaderValue, Method};
 use percent_encoding::percent_decode_str;
-use proxy_config::compiled::{Edition, Files};
+use proxy_config::compiled::Files;
 use proxy_config::filter::compress::Encoding;
 
 use super::error::FileError;
@@ -91,28 +91,13 @@ pub(crate) fn variant_suffix(encoding: Encoding) -> &'static str {
     }
 }
 
-pub(super) fn content_type(files: &Files, name: &[u8], edition: Edition) -> HeaderValue {
+pub(super) fn content_type(files: &Files, name: &[u8]) -> HeaderValue {
     const UNKNOWN: &str = "application/octet-stream";
     let name = String::from_utf8_lossy(name).to_ascii_lowercase();
     let extension = name.rsplit_once('.').unwrap_or_default().1;
-    let built_in = || {
-        Some(
-            match built_in_type(extension).filter(|_| files.builtin_types)? {
-                // XML declares its own encoding.
-                text if edition < Edition::V0_4
-                    && text.starts_with("text/")
-                    && text != "text/xml" =>
-                {
-                    format!("{text}; charset=utf-8")
-                }
-                other => other.to_owned(),
-            },
-        )
-    };
-    let listed = files.content_types.get(extension).cloned();
+    let listed = files.content_types.get(extension).map(String::as_str);
     listed
-        .or_else(built_in)
-        .as_deref()
+        .or_else(|| built_in_type(extension).filter(|_| files.builtin_types))
         .or(files.default_type.as_deref())
         .unwrap_or(UNKNOWN)
         .try_into()

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use http::{HeaderValue, Method};
 use parking_lot::Mutex;
-use proxy_config::compiled::{CompiledConfig, Edition, Files};
+use proxy_config::compiled::{CompiledConfig, Files};
 use proxy_config::filter::compress::Encoding;
 use smallvec::SmallVec;
 use tokio::sync::Semaphore;
@@ -73,7 +73,6 @@ pub(crate) enum Content {
 #[derive(Debug)]
 pub(crate) struct NodeFiles {
     allowed: AllowedRoots,
-    edition: Mutex<Edition>,
     keys: Mutex<Arc<KeyFiles>>,
     /// By root.
     queues: Mutex<HashMap<Arc<str>, Queue>>,
@@ -93,7 +92,6 @@ impl NodeFiles {
                 directories,
                 data_dir,
             },
-            edition: Mutex::default(),
             keys: Mutex::default(),
             queues: Mutex::default(),
             digests: Digests::new(),
@@ -104,7 +102,6 @@ impl NodeFiles {
     /// Must precede the first request under `config`.
     pub(crate) fn apply(&self, config: &CompiledConfig) {
         *self.keys.lock() = Arc::new(KeyFiles::new(config));
-        *self.edition.lock() = config.edition();
     }
 
     pub(super) async fn open(
@@ -194,10 +191,9 @@ impl NodeFiles {
         if self.allowed.directories.is_empty() {
             return Err(FileError::RootForbidden);
         }
-        let (root, namespace) = (files.root.clone(), files.namespace.clone());
+        let (root, scope) = (files.root.clone(), files.scope.clone());
         let (this, queue) = (self.clone(), self.queue(&root));
-        let edition = *self.edition.lock();
-        let running = queue.run(move || job(this.allowed.open(&root, &namespace, edition)?));
+        let running = queue.run(move || job(this.allowed.open(&root, &scope)?));
         timeout(limit, running)
             .await
             .map_err(|_| FileError::Timeout)?
@@ -232,7 +228,7 @@ impl NodeFiles {
         if keys.contains(&file, &metadata)? {
             return Err(FileError::NotFound);
         }
-        let (version, edition) = (Version::new(&metadata), *self.edition.lock());
+        let version = Version::new(&metadata);
         let (etag, content) = if version.size <= CHUNK_BYTES {
             let content = read_chunk(&file, &(0..version.size))?;
             let etag = match version.is_current(&file)? {
@@ -251,7 +247,7 @@ impl NodeFiles {
         Ok(Representation {
             candidate,
             size: version.size,
-            content_type: content_type(files, &name, edition),
+            content_type: content_type(files, &name),
             encoding,
             etag,
             modified,

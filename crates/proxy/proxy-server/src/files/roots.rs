@@ -10,7 +10,7 @@ use std::fs::{self, File};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use proxy_config::compiled::{Edition, Files, PathChange, Via};
+use proxy_config::compiled::{FileScope, Files, PathChange, Via};
 use rustix::fs::{CWD, FileType, Mode, OFlags, fstat, openat};
 use rustix::io::Errno;
 
@@ -55,17 +55,12 @@ pub(crate) fn needs_slash(via: Via, path: &str, rewrite: &PathChange) -> bool {
 }
 
 impl AllowedRoots {
-    pub(super) fn open(
-        &self,
-        root: &str,
-        namespace: &str,
-        edition: Edition,
-    ) -> Result<Root, FileError> {
+    pub(super) fn open(&self, root: &str, scope: &FileScope) -> Result<Root, FileError> {
         let directories = self.directories.iter().map(|directory| {
             let names = directory
                 .iter()
                 .map(|name| match name == Files::NAMESPACE_PLACEHOLDER {
-                    true => OsStr::new(namespace),
+                    true => OsStr::new(&*scope.namespace),
                     false => name,
                 });
             names.collect::<PathBuf>()
@@ -83,7 +78,7 @@ impl AllowedRoots {
         let data_dir = self.data_dir.as_ref().map(fs::canonicalize).transpose();
         let data_dir = data_dir.map_err(|_| FileError::RootForbidden)?;
         let is_allowed = is_below(&directory.path, &shared);
-        if edition < Edition::V0_4 {
+        if !scope.links_leave_root {
             shared.clear();
         }
         let root = Root {

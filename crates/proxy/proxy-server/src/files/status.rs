@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use proxy_config::compiled::{CompiledConfig, Edition, Files, ResourceName, Route};
+use proxy_config::compiled::{CompiledConfig, Files, ResourceName, Route};
 use proxy_inspect::explain::PageState;
 use tokio::time::timeout;
 
@@ -68,7 +68,7 @@ impl FileRoots {
     }
 
     /// One for each root and virtual host.
-    pub fn errors(&self, edition: Edition) -> Vec<RootError> {
+    pub fn errors(&self) -> Vec<RootError> {
         let roots = self.roots.lock();
         let errors = roots.iter().filter_map(|((host, path), root)| {
             let error = root.result?.err()?;
@@ -84,7 +84,7 @@ impl FileRoots {
                     "{}{path}: {error}; {remedy}",
                     mesh_report::FILES_ROOT_PREFIX
                 ),
-                is_refusal: error == FileError::RootForbidden && edition >= Edition::V0_4,
+                is_refusal: error == FileError::RootForbidden,
             })
         });
         errors.collect()

@@ -36,15 +36,6 @@ pub(crate) struct Origin {
     pub(crate) client: Option<IpAddr>,
     /// The peer has been appended to `X-Forwarded-For`.
     pub(crate) lists_peer: bool,
-    /// The peer is a local service, which is not a hop in `X-Forwarded-For`.
-    pub(crate) omits_peer: bool,
-}
-
-impl Origin {
-    /// Whether the peer is still to be appended to `X-Forwarded-For`.
-    pub(crate) fn lacks_peer(self) -> bool {
-        !self.lists_peer && !self.omits_peer
-    }
 }
 
 impl Default for RequestHead {

@@ -53,7 +53,7 @@ pub(super) fn send<'a>(
     let routes = Routes {
         router: trace.config.services.router(),
         filters: &[],
-        clients: &ClientSettings::for_service_calls(trace.config.edition()),
+        clients: &ClientSettings::for_service_calls(),
         service_host: Some(&called.host),
     };
     routing::serve(trace, routes, request)

@@ -27,8 +27,6 @@ pub(super) struct Comparison<'a> {
 
 pub(super) struct Difference {
     pub(super) effect: Effect,
-    /// It is a failure that Skein 0.3 did not predict.
-    pub(super) is_new: bool,
     pub(super) outcome: Outcome,
     pub(super) scope: Scope,
     pub(super) text: String,
@@ -42,7 +40,6 @@ impl Difference {
     fn new(effect: Effect, outcome: Outcome, scope: Scope, text: String) -> Self {
         Self {
             effect,
-            is_new: false,
             outcome,
             scope,
             text,
@@ -154,7 +151,7 @@ impl Comparison<'_> {
         });
         (new < waited && waited <= old).then(|| {
             let text = format!("times out: the response takes more than {new:?}");
-            self.fails(Failure::since_0_4(Outcome::Error, text))
+            self.fails(Failure::request(Outcome::Error, text))
                 .part(1.0, split.targets.first())
         })
     }
@@ -162,7 +159,6 @@ impl Comparison<'_> {
     /// A failure is certain if the shape takes this route, and is known to succeed today.
     pub(super) fn fails(&self, failure: Failure) -> Difference {
         let Failure {
-            is_new,
             outcome,
             scope,
             text,
@@ -178,10 +174,7 @@ impl Comparison<'_> {
         if was_local && matches!(self.old.end, End::Forward(_)) {
             return Difference::unknown(scope, format!("{text}, if it succeeds today"));
         }
-        Difference {
-            is_new,
-            ..Difference::new(Effect::Fails, outcome, scope, text)
-        }
+        Difference::new(Effect::Fails, outcome, scope, text)
     }
 
     fn other_protocol(&self) -> Difference {
@@ -222,7 +215,7 @@ impl Comparison<'_> {
                 None => Difference::unknown(Scope::Request, format!("{files}, if the file exists")),
                 Some(Via::Fallback) if files::has_own_content(self.old) => {
                     let text = format!("no file, so the fallback of {files}");
-                    self.fails(Failure::since_0_4(Outcome::Served, text))
+                    self.fails(Failure::request(Outcome::Served, text))
                 }
                 Some(Via::Fallback) => {
                     Difference::changes(Outcome::Served, format!("the fallback of {files}"))
@@ -262,12 +255,7 @@ impl Comparison<'_> {
         };
         let [before, after] =
             [old, self.new].map(|it| redirect::target(old, it, self.upstreams, self.urls));
-        let fails = |text: String| {
-            self.fails(Failure {
-                is_new: was_redirected,
-                ..Failure::new(Outcome::Redirect, Scope::Request, text)
-            })
-        };
+        let fails = |text: String| self.fails(Failure::request(Outcome::Redirect, text));
         Some(
             match (after, redirect::obstacle(self.new, status, location)) {
                 // If its clients follow it, the target has a row of its own.

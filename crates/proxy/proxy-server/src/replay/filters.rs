@@ -40,15 +40,8 @@ pub(super) fn pass<'a>(
             Step::Pass => {}
             Step::Unknown => trace.undecided_filters.push(filter),
             Step::Reply => return Ok(Some(End::Respond(200))),
-            Step::Deny {
-                status,
-                reason,
-                is_new,
-            } => {
-                return Err(Failure {
-                    is_new,
-                    ..denial(status, reason)
-                });
+            Step::Deny { status, reason } => {
+                return Err(denial(status, reason));
             }
             Step::Abort(status, share) => {
                 let passed = 1.0 - trace.aborted.as_ref().map_or(0.0, |(share, _)| *share);
@@ -156,7 +149,7 @@ pub(super) fn lost_cors(old: &Trace<'_>, new: &Trace<'_>, is_same_end: bool) -> 
         _ => return None,
     };
     let text = format!("blocked by browsers: CORS no longer allows {lost} {origin}");
-    Some(Failure::since_0_4(Outcome::Served, text))
+    Some(Failure::request(Outcome::Served, text))
 }
 
 /// Whether a header edit or a plugin may take the place of the filter.

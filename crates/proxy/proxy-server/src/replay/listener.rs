@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use mesh_report::report::Outcome;
 use proxy_config::compiled::{
-    ClientHelloInfo, Edition, Listener, Protocol, ProxyProtocol, Split, TlsPassthrough, TlsVersion,
+    ClientHelloInfo, Listener, Protocol, ProxyProtocol, Split, TlsPassthrough, TlsVersion,
 };
 
 use super::trace::{Certificate, End, Failure, Scope, Trace, UndecidedRoute};
@@ -59,7 +59,7 @@ fn find<'a>(trace: &Trace<'a>) -> Result<&'a Listener, Failure> {
         let is_wildcard = bound.is_unspecified() || local.is_unspecified();
         bound == local
             || (is_wildcard && bound.is_ipv4() == local.is_ipv4())
-            || (listener.is_any_family && config.edition() >= Edition::V0_3)
+            || (listener.is_any_family && config.defaults.bind_ipv6)
     };
     let text = match (on_port.clone().find(|it| serves(it)), on_port.next()) {
         (Some(listener), _) => return Ok(listener),

@@ -47,7 +47,7 @@ pub(super) fn rebuild_head(
         true => named.or(Some(peer)),
         false => Some(peer),
     };
-    if policy.appends_before_routing
+    if policy.appends_peer
         && let Ok(peer) = HeaderValue::try_from(peer.to_string())
     {
         headers.append(Token::XForwardedFor, peer);

@@ -99,7 +99,7 @@ fn serve_once<'a>(
     if sampled.head_bytes > routes.clients.head_size(defaults).bytes {
         return Err(Failure::status(431, "the head exceeds max_head_size"));
     }
-    let policy = routes.clients.forwarding(defaults, trace.config.edition());
+    let policy = routes.clients.forwarding(defaults);
     let head = rebuild_head(shape, sampled, policy, routes.clients.is_transparent());
     let rules = routes.clients.url_rules(defaults);
     let target = Target::parse_for_host(&head, rules, shape.tls.is_some(), |name| {
@@ -152,11 +152,8 @@ fn serve_once<'a>(
         view: request.view,
     };
     match act(trace, &routed, decision.handler, &request, &target, scheme)? {
-        // A body without a length is counted as it is forwarded. Skein 0.3 did not predict that.
-        End::Forward(_) if sampled.received_bytes > limit => Err(Failure {
-            is_new: true,
-            ..failure(Rejection::BodyTooLarge)
-        }),
+        // A body without a length is counted as it is forwarded.
+        End::Forward(_) if sampled.received_bytes > limit => Err(failure(Rejection::BodyTooLarge)),
         end => Ok(end),
     }
 }
@@ -166,10 +163,7 @@ fn failure(rejection: Rejection) -> Failure {
         Rejection::NoRoute => "",
         _ => rejection.details(),
     };
-    Failure {
-        is_new: rejection == Rejection::AmbiguousCall,
-        ..Failure::status(rejection.status(), details)
-    }
+    Failure::status(rejection.status(), details)
 }
 
 /// What the sample shows of a request. Routes that it cannot decide are entered in the trace.
@@ -350,10 +344,7 @@ fn check_aliases(
         return Ok(None);
     }
     let error = FileError::Protected;
-    Err(Failure {
-        is_new: true,
-        ..Failure::status(error.status().as_u16(), &error.to_string())
-    })
+    Err(Failure::status(error.status().as_u16(), &error.to_string()))
 }
 
 /// Follows redirects as a client would. `None` if they leave this node, or cannot be followed.

@@ -83,7 +83,6 @@ impl Rows {
             for (served, share) in origins(comparison, &difference) {
                 let row = ImpactRow {
                     effect: difference.effect,
-                    is_new_prediction: difference.is_new,
                     outcome: difference.outcome,
                     after: difference.text.clone(),
                     before: before(old, served, &difference),

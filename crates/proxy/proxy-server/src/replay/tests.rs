@@ -118,7 +118,8 @@ fn edited(mut shape: Shape, edit: impl FnOnce(&mut Request)) -> Shape {
 fn a_host_decides_about_escaped_slashes() {
     let part = "escaped_slashes: keep, routes: [";
     let cases = "
-        routes: [ => Fails 100 400
+        escaped_slashes: refuse, routes: [ => Fails 100 400
+        routes: [ =>
         escaped_slashes: keep, routes: [{match: {path: /x/y}, to: next}, => Fails 100 400
         escaped_slashes: keep, access_log: none, routes: [ =>";
     check(
@@ -127,6 +128,16 @@ fn a_host_decides_about_escaped_slashes() {
         part,
         cases,
     );
+}
+
+#[test]
+fn ipv6_clients_need_bind_ipv6() {
+    let mut shape = Shape::http("a/", &[]);
+    let old = format!("{BASE}\n{{kind: Defaults, bind_ipv6: true}}");
+    check(&shape, &old, "true", "false =>");
+    shape.ends.local = "[2001:db8::1]:80".parse().unwrap();
+    let case = "false => Fails 100 no listener at the address";
+    check(&shape, &old, "true", case);
 }
 
 #[test]
@@ -239,7 +250,7 @@ fn routes_fail_move_or_cannot_be_judged() {
         to: app, buffering: {response: 1MiB} =>
         to: app, rewrite: {path: /v2} => Unknown 100 the upstream gets another path
         to: app, timeout: 1s => Unknown 100 a timeout
-        to: app, timeout: 1m =>";
+        to: app, timeout: 5m =>";
     check(&shape, BASE, "to: app", cases);
     check(
         &shape,
@@ -418,7 +429,6 @@ fn a_tighter_limit_fails_if_the_nodes_that_share_it_exceed_it() {
         let rows = replays.merged().rows;
         let rows = Vec::from_iter(rows.iter().map(|it| (it.effect == Effect::Fails, it.count)));
         assert_eq!(rows, [(fails, 270)], "{after}");
-        assert!(replays.failing().all(|it| it.is_new_prediction));
     }
 }
 

@@ -129,8 +129,6 @@ pub(super) enum Landing {
 
 #[derive(Debug, Clone)]
 pub(super) struct Failure {
-    /// Skein 0.3 did not predict it.
-    pub(super) is_new: bool,
     pub(super) outcome: Outcome,
     pub(super) scope: Scope,
     pub(super) text: String,
@@ -186,21 +184,17 @@ impl Failure {
     pub(super) fn new(outcome: Outcome, scope: Scope, text: impl Into<String>) -> Self {
         let text = text.into();
         Self {
-            is_new: false,
             outcome,
             scope,
             text,
         }
     }
 
-    pub(super) fn since_0_4(outcome: Outcome, text: impl Into<String>) -> Self {
-        Self {
-            is_new: true,
-            ..Self::new(outcome, Scope::Request, text)
-        }
+    /// An error response. `reason` may be empty.
+    pub(super) fn request(outcome: Outcome, text: impl Into<String>) -> Self {
+        Self::new(outcome, Scope::Request, text)
     }
 
-    /// An error response. `reason` may be empty.
     pub(super) fn status(status: u16, reason: &str) -> Self {
         let outcome = match status {
             500.. => Outcome::Error,

@@ -25,9 +25,7 @@ use mesh_health::HealthView;
 use mesh_report::report::{ChangeChecks, CheckFinding};
 pub use providers::ChangedLogins;
 use proxy_config::DnsName;
-use proxy_config::compiled::{
-    Cluster, CompiledConfig, DiscoveryTarget, Edition, Endpoint, TargetNode,
-};
+use proxy_config::compiled::{Cluster, CompiledConfig, DiscoveryTarget, Endpoint, TargetNode};
 use proxy_secrets::PrivateKeys;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -123,14 +121,6 @@ impl ChangeChecker {
             &self.earlier_health,
         ));
         checks.extend(providers::checks(before, after));
-        if before.edition().min(after.edition()) < Edition::V0_4 {
-            // What these find may be intended, and earlier releases let it pass.
-            for check in &mut checks {
-                if matches!(check.test, Test::Selects(_) | Test::Calls(_)) {
-                    check.expected = Expected::Nothing;
-                }
-            }
-        }
         checks.sort_by_cached_key(Check::rank);
         checks
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use proxy_config::compiled::{CompiledConfig, Edition, Listener, ResourceName};
+use proxy_config::compiled::{CompiledConfig, Listener, ResourceName};
 
 use crate::net::bind::has_family;
 
@@ -31,7 +31,7 @@ pub(super) fn with_twins(config: &CompiledConfig) -> Wanted {
 
 fn with_both_families(config: &CompiledConfig) -> Wanted {
     let mut wanted = config.listeners.clone();
-    if config.edition() < Edition::V0_3 {
+    if !config.defaults.bind_ipv6 {
         return wanted;
     }
     for listener in config.listeners.values().filter(|it| it.is_any_family) {

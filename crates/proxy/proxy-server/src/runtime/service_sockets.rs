@@ -225,7 +225,7 @@ impl ServiceSockets {
             filters: Arc::default(),
             http2: Default::default(),
             http3: None,
-            clients: ClientSettings::for_service_calls(config.edition()),
+            clients: ClientSettings::for_service_calls(),
         };
         Arc::new(Listener {
             name: ResourceName {

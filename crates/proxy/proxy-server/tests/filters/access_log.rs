@@ -94,7 +94,7 @@ async fn the_default_formats_of_envoy_and_istio_work_and_a_client_cannot_forge_t
     ];
     gateway.get(Protocol::Http1, "/a?b", &headers).await;
     let start = r#"[N-N-NTN:N:N.NZ] "GET /a?b HTTP/N.N" N -"#;
-    let middle = r#"N N N N "far,N.N.N.N" "a\" \"b\uN\uN" "id" "api.example.com" "N.N.N.N:N""#;
+    let middle = r#"N N N N "N.N.N.N" "a\" \"b\uN\uN" "id" "api.example.com" "N.N.N.N:N""#;
     let istio = format!(r#"{start} via_upstream - "-" {middle} api - N.N.N.N:N N.N.N.N:N - all"#);
     for (file, expected) in [
         ("pasted.log", &istio),

@@ -28,7 +28,8 @@ routes:
 
 #[tokio::test]
 async fn escaped_slashes_of_a_host_evade_no_route_filter_or_other_host() {
-    let gateway = Gateway::start(&with_host(HOSTS)).await;
+    let refusing = "protocol: http\nescaped_slashes: refuse";
+    let gateway = Gateway::start(&with_host(HOSTS).replace("protocol: http", refusing)).await;
     for (host, path, forwarded) in [
         ("other", "/a%2Fb", None),
         ("decode", "/a%2Fb", Some("/a/b")),

@@ -58,25 +58,22 @@ async fn every_reader_of_a_request_sees_the_same_client() {
         "trusted_proxies: [127.0.0.0/8]",
         "trusted_proxies: [10.0.0.0/8]",
     );
-    let new = "edition: v0.3";
-    // The last two are the list for routes, and for upstreams.
-    for (defaults, listener, client, routed, forwarded) in [
-        ("", "", PEER, CLAIMED, BOTH),
-        ("", "trusted_hops: 1", CLAIMED, CLAIMED, BOTH),
-        (new, "", PEER, PEER, PEER),
-        (new, "trusted_hops: 1", CLAIMED, BOTH, BOTH),
-        (new, "untrusted_forwarded_headers: keep", PEER, BOTH, BOTH),
-        ("", near, CLAIMED, BOTH, BOTH),
-        ("", far, PEER, PEER, PEER),
-        ("", &format!("{far}\ntrusted_hops: 1"), PEER, PEER, PEER),
-        (near, "", CLAIMED, BOTH, BOTH),
-        (near, "trusted_proxies: []", PEER, PEER, PEER),
+    // The last is the list that routes and upstreams see.
+    for (defaults, listener, client, forwarded) in [
+        ("", "", PEER, PEER),
+        ("", "trusted_hops: 1", CLAIMED, BOTH),
+        ("", "untrusted_forwarded_headers: keep", PEER, BOTH),
+        ("", near, CLAIMED, BOTH),
+        ("", far, PEER, PEER),
+        ("", &format!("{far}\ntrusted_hops: 1"), PEER, PEER),
+        (near, "", CLAIMED, BOTH),
+        (near, "trusted_proxies: []", PEER, PEER),
     ] {
         let scheme = if client == PEER { "http" } else { "https" };
         let host = with_host(&format!(
             "filters: [{{ authorize: {{ allow: [{{ client_ips: [{client}] }}] }} }}]\n\
              routes: [{{ to: api, mirror: [{{ to: api }}], match: {{ headers: [\
-             {{ name: {FOR}, exact: '{routed}' }}, {{ name: x-forwarded-proto, exact: {scheme} }}] }} }}]"
+             {{ name: {FOR}, exact: '{forwarded}' }}, {{ name: x-forwarded-proto, exact: {scheme} }}] }} }}]"
         ));
         let gateway = Gateway::start(&with_settings(&host, defaults, listener)).await;
         let mut sent = vec![
@@ -103,17 +100,17 @@ async fn every_reader_of_a_request_sees_the_same_client() {
 }
 
 #[tokio::test]
-async fn a_plugin_sees_the_peer_last_in_every_edition() {
+async fn a_plugin_sees_the_peer_last() {
     let module = wat::parse_str(PLUGIN).unwrap();
     let (digest, size) = (Sha256::digest(&module), module.len());
     let yaml = with_filters("[{ wasm: { plugin: copy } }]")
         + &format!("---\nkind: Plugin\nname: copy\nsha256: \"{digest:x}\"\nsize: {size}B");
-    for (edition, expected) in [("edition: v0.2", BOTH), ("edition: v0.3", PEER)] {
+    for (listener, expected) in [("untrusted_forwarded_headers: keep", BOTH), ("", PEER)] {
         let options = ProxyOptions {
             modules: Arc::new(Module(module.clone())),
             ..ProxyOptions::default()
         };
-        let yaml = with_settings(&yaml, edition, "");
+        let yaml = with_settings(&yaml, "", listener);
         let gateway = Gateway::start_with(options, Server::ok().await, &yaml).await;
         for protocol in PROTOCOLS {
             gateway

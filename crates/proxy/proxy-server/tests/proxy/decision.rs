@@ -354,7 +354,7 @@ fn an_expectation_of_a_preflight_asserts_the_route_that_it_matches() {
 #[test]
 fn explain_rejects_a_call_whose_escaped_slash_could_evade_a_route() {
     let config = compiled(
-        "{kind: Defaults, edition: v0.3}\n---\n{kind: Service, name: api}\n---\n\
+        "{kind: Service, name: api}\n---\n\
          {kind: VirtualHost, name: api, domains: [api.skein], routes: [\
            {match: {path_prefix: /a/b}, respond: {status: 403}}, {respond: {status: 202}}]}",
     );

@@ -1,4 +1,4 @@
-//! The defaults of edition v0.5: an application works as it does without a proxy.
+//! The defaults: an application works as it does without a proxy.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,7 +9,6 @@ use tokio::time::{advance, sleep, timeout};
 use crate::harness::{Backend, Client, TIMEOUT, TestProxy, config, fresh_address, ok, read_head};
 use crate::http2;
 
-const EDITION: &str = "---\nkind: Defaults\nedition: v0.5\n";
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// Responds as the path specifies, and then echoes what it receives.
@@ -33,7 +32,7 @@ async fn application() -> Backend {
 }
 
 async fn start(route: &str, backend: &Backend) -> TestProxy {
-    TestProxy::start(&(config(route, "", &[backend.address]) + EDITION)).await
+    TestProxy::start(&config(route, "", &[backend.address])).await
 }
 
 /// Returns when the response head has arrived.
@@ -84,14 +83,13 @@ async fn quiet_streams_stay_open_but_stalled_requests_time_out() {
 }
 
 #[tokio::test(flavor = "local", start_paused = true)]
-async fn an_explicit_idle_timeout_or_an_older_edition_ends_a_quiet_stream() {
+async fn an_explicit_idle_timeout_ends_a_quiet_stream() {
     let backend = application().await;
     let route = |route| config(route, "", &[backend.address]);
     for yaml in [
-        route("idle_timeout: 5m") + EDITION,
-        route("") + EDITION + "stream_idle_timeout: 5m",
-        route("").replace("protocol: http", "protocol: http\nstream_idle_timeout: 5m") + EDITION,
-        route("") + "---\nkind: Defaults\nedition: v0.4",
+        route("idle_timeout: 5m"),
+        route("") + "---\nkind: Defaults\nstream_idle_timeout: 5m",
+        route("").replace("protocol: http", "protocol: http\nstream_idle_timeout: 5m"),
     ] {
         let proxy = TestProxy::start(&yaml).await;
         let mut events = open(proxy.address("edge"), "/events", "").await;
@@ -125,14 +123,15 @@ async fn a_grpc_call_uses_http2_and_waits_for_as_long_as_its_caller() {
 async fn an_escaped_slash_is_forwarded_unless_it_could_evade_a_route() {
     let backend = application().await;
     let denial = "routes:\n  - { match: { path_prefix: /admin }, respond: { status: 403 } }\n";
-    let yaml = config("", "", &[backend.address]).replace("routes:\n", denial) + EDITION;
+    let yaml = config("", "", &[backend.address]).replace("routes:\n", denial);
     let mut proxy = TestProxy::start(&yaml).await;
     assert_eq!(proxy.get("/@scope%2fname").await.text(), "/@scope%2fname");
     for path in ["/admin%2Fusers", "/%5Cadmin", "/a%2F..%2Fadmin"] {
         assert_eq!(proxy.get(path).await.status, 400, "{path}");
     }
     let refusing = yaml.replace("protocol: http", "protocol: http\nescaped_slashes: refuse");
-    for yaml in [refusing, yaml + "escaped_slashes: refuse"] {
+    let by_default = yaml + "---\n{kind: Defaults, escaped_slashes: refuse}";
+    for yaml in [refusing, by_default] {
         proxy.apply(&yaml).await;
         assert_eq!(proxy.get("/@scope%2fname").await.status, 400);
     }
@@ -173,7 +172,7 @@ async fn a_built_in_upgrade_that_http2_cannot_carry_is_ignored() {
         },
     )
     .await;
-    let proxy = TestProxy::start(&(config("", "http: h2", &[backend.address]) + EDITION)).await;
+    let proxy = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
     let mut client = proxy.connect().await;
     let request = "DELETE / HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: tcp\r\n\r\n";
     client.send(request).await;
@@ -202,7 +201,7 @@ async fn replacing_an_address_with_its_cluster_or_back_ends_nothing() {
     let yaml = |to: &str, raw: SocketAddr| {
         let tcp =
             format!("---\n{{kind: Listener, name: raw, bind: '{raw}', protocol: tcp, to: web}}\n");
-        (config("", "", &[address]) + &tcp + EDITION).replace("to: web", &format!("to: '{to}'"))
+        (config("", "", &[address]) + &tcp).replace("to: web", &format!("to: '{to}'"))
     };
     let direct = address.to_string();
     for (before, after) in [(&*direct, "web"), ("web", &*direct)] {

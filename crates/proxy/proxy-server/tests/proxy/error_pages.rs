@@ -194,9 +194,6 @@ async fn a_missing_or_oversized_file_leaves_the_original_body() {
         let headers = "range: bytes=0-1\r\ncontent-length: 0\r\n";
         let response = ask(&mut proxy.connect().await, "POST /file/501", headers).await;
         assert_eq!((response.status, response.text()), (501, &*page));
-        assert_eq!(
-            response.header("content-type"),
-            ["text/html; charset=utf-8"]
-        );
+        assert_eq!(response.header("content-type"), ["text/html"]);
     }
 }

@@ -131,7 +131,7 @@ async fn a_path_leads_to_a_file_an_index_or_a_fallback() {
     assert_eq!(site.ask("PUT /app/a.md", &[]).await.text(), "upstream");
     assert_eq!(site.ask("PUT /", &[]).await.header("allow"), ["GET, HEAD"]);
     site.write("empty.md", "");
-    for (path, kind) in [("/e", "text/html; charset=utf-8"), ("/empty.md", "a/b")] {
+    for (path, kind) in [("/e", "text/html"), ("/empty.md", "a/b")] {
         assert_eq!(site.proxy.get(path).await.header("content-type"), [kind]);
     }
     site.proxy
@@ -232,17 +232,15 @@ async fn only_regular_files_inside_an_allowed_root_are_served() {
     }
     mkfifoat(CWD, site.path("fifo"), Mode::RWXU).unwrap();
     site.expect("/current/a /r/current/a", "v1/a").await;
+    site.expect("/r/current/up/a", "v2/a").await;
     site.expect("/.well-known/a", ".well-known/a").await;
     site.expect(
         "/.env /%2eenv /.git/a /.well-known/.b /v1/ /fifo /loop",
         "404",
     )
     .await;
-    site.expect(
-        "/out/key /data/key /state/key /r/current/up/a /v1%2Fa",
-        "404",
-    )
-    .await;
+    site.expect("/out/key /data/key /state/key /v1%2Fa", "404")
+        .await;
     site.expect("/r/out/key /r/data/key /r/none/a", "503").await;
     assert_eq!(
         site.ask("GET /v1/a", &["accept-encoding: gzip"])
@@ -440,7 +438,6 @@ async fn a_node_can_confine_each_namespace_to_its_own_directory() {
     }
     symlink("../shop2", home.path().join("shop/link")).unwrap();
     let config = "{kind: Listener, name: edge, bind: 'ADDRESS', protocol: http}\n---\n\
-        {kind: Defaults, edition: v0.4}\n---\n\
         {kind: VirtualHost, namespace: shop, name: site, domains: [a],
          error_pages: [{statuses: [503], file: {root: ~/shop2, path: /f}}],
          routes: [{match: {path: /other}, files: {root: ~/shop2, fallback: /f}},

@@ -86,8 +86,8 @@ async fn rejects_malformed_requests() {
             400,
         ),
         (
-            "an escaped slash",
-            "GET /a%2fb HTTP/1.1\r\nhost: a\r\n\r\n",
+            "an escaped slash beside `..`",
+            "GET /a/..%2fb HTTP/1.1\r\nhost: a\r\n\r\n",
             400,
         ),
         (

@@ -42,6 +42,8 @@ pub(crate) struct TestProxy {
     pub(crate) server: Arc<ProxyServer>,
     pub(crate) log: Log,
     edge: SocketAddr,
+    /// The node that the next config is compiled for.
+    pub(crate) target: TargetNode,
     pub(crate) previous: Option<Compiled>,
     outcomes: Vec<ListenerOutcome>,
     revision: u64,
@@ -81,6 +83,7 @@ impl TestProxy {
             server: Arc::new(server.unwrap()),
             log,
             edge: fresh_address(),
+            target: target(),
             previous: None,
             outcomes: Vec::new(),
             revision: 0,
@@ -99,10 +102,9 @@ impl TestProxy {
         for resource in parse_documents("test", yaml).unwrap() {
             set.insert(resource);
         }
-        let target = target();
         self.revision += 1;
         let revision = ConfigRevision(self.revision);
-        let compiled = compile(&set, &target, self.previous.as_ref(), revision);
+        let compiled = compile(&set, &self.target, self.previous.as_ref(), revision);
         assert!(compiled.rejected.is_empty(), "{:?}", compiled.rejected);
         self.outcomes = self.server.apply(compiled.config.clone()).await;
         self.previous = Some(compiled);

@@ -113,8 +113,8 @@ async fn translates_an_http1_request_to_http2() {
     let expected = [
         "GET http://shop:8/p?q",
         "x-b: 2",
-        "x-forwarded-proto: http",
         "x-forwarded-for: 127.0.0.1",
+        "x-forwarded-proto: http",
         "te: trailers",
     ];
     assert_eq!(seen, expected);

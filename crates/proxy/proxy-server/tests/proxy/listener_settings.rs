@@ -156,7 +156,7 @@ async fn a_listener_has_its_own_trust_and_url_settings() {
         "---\nkind: Listener\nname: inner\nbind: \"{}\"\nprotocol: http\n",
         fresh_address()
     );
-    let defaults = "---\nkind: Defaults\naccess_log: json\n";
+    let defaults = "---\nkind: Defaults\naccess_log: json\nescaped_slashes: refuse\n";
     let proxy = TestProxy::start(&(listener_config(own, &backend) + &inner + defaults)).await;
     for (listener, status, scheme) in [("edge", 200, "https"), ("inner", 400, "http")] {
         let mut client = Client::connect(proxy.address(listener)).await;

@@ -1,7 +1,7 @@
 //! Adding, moving and removing listeners under traffic.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -507,6 +507,45 @@ async fn ipv6_on_both_sides() {
     let seen = active.await.unwrap();
     assert_eq!(seen.header("host"), [edge.to_string()]);
     assert_eq!(seen.header("x-forwarded-for"), ["::1"]);
+}
+
+#[tokio::test]
+async fn bind_ipv6_opens_and_closes_the_ipv6_socket() {
+    let backend = Backend::with_body("ok").await;
+    let free = TcpListener::bind("[::]:0").await.unwrap();
+    let port = free.local_addr().unwrap().port();
+    drop(free);
+    let four = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let six = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
+    let site = config("", "", &[backend.address]).replace("EDGE", &format!(":{port}"));
+    let mut proxy = TestProxy::start("kind: Defaults").await;
+    proxy.target.proxy_ip = Ipv4Addr::UNSPECIFIED.into();
+    let mut kept = None;
+    for (setting, serves_ipv6) in [
+        ("bind_ipv6: false", false),
+        ("", true),
+        ("bind_ipv6: false", false),
+        ("bind_ipv6: true", true),
+    ] {
+        let yaml = format!("{site}---\nkind: Defaults\n{setting}");
+        for outcome in proxy.apply(&yaml).await {
+            outcome.result.unwrap();
+        }
+        let mut clients = vec![Client::connect(four).await];
+        // An IPv4 connection outlasts each change.
+        clients.extend(kept.take());
+        if serves_ipv6 {
+            clients.push(Client::connect(six).await);
+        } else {
+            let is_closed = || std::net::TcpStream::connect(six).is_err();
+            eventually("the IPv6 socket is closed", is_closed).await;
+        }
+        for client in &mut clients {
+            client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+            assert_eq!(client.response().await.text(), "ok", "{setting}");
+        }
+        kept = clients.into_iter().next();
+    }
 }
 
 #[tokio::test(flavor = "local", start_paused = true)]

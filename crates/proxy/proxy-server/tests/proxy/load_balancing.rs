@@ -297,8 +297,9 @@ async fn a_header_is_hashed_after_the_config_sets_it() {
             expected
         );
     }
+    let by_list = yaml("hash: [{ header: x-forwarded-for }]");
     proxy
-        .apply(&yaml("hash: [{ header: x-forwarded-for }]"))
+        .apply(&(by_list + "---\nkind: Defaults\ntrusted_hops: 1"))
         .await;
     assert_eq!(always_served_by(&proxy, "/", "").await, expected);
     let field = "x-forwarded-for: 192.0.2.1";

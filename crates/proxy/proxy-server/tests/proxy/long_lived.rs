@@ -36,7 +36,7 @@ async fn events(done: watch::Receiver<bool>) -> Backend {
     .await
 }
 
-/// This waits out the real default of 15 s, so all cases share the wait.
+/// A gRPC call waits for its own deadline instead.
 #[tokio::test(flavor = "local", start_paused = true)]
 async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
     let (finish, done) = watch::channel(false);
@@ -47,14 +47,14 @@ async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
     )
     .await;
     let client = http2::Client::connect(proxy.address("edge")).await;
-    let call = |path| {
+    let call = |path, timeout| {
         let request = http2::request_to("POST", path).header("content-type", "application/grpc");
-        request.header("grpc-timeout", "1H")
+        request.header("grpc-timeout", timeout)
     };
     let mut started = Vec::new();
     for request in [
         http2::request_to("GET", "/"),
-        call("/"),
+        call("/", "1H"),
         http2::request_to("GET", "/explicit"),
     ] {
         started.push(
@@ -71,9 +71,9 @@ async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
         .start(http2::request_to("GET", "/silent"), true)
         .await
         .0;
-    let silent_call = client.start(call("/silent"), true).await.0;
+    let silent_call = client.start(call("/silent", "10M"), true).await.0;
     let late = async { (silent.await.unwrap(), silent_call.await.unwrap()) };
-    let (silent, silent_call) = tokio::time::timeout(Duration::from_secs(60), late)
+    let (silent, silent_call) = tokio::time::timeout(Duration::from_secs(700), late)
         .await
         .unwrap();
     assert_eq!(silent.status(), 504);

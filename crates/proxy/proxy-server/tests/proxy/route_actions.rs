@@ -182,8 +182,7 @@ async fn a_rewrite_reports_the_original_path_and_keeps_the_query() {
         );
         assert_eq!(seen.header("host"), [host]);
         let header = seen.header("x-envoy-original-path");
-        // Without a path rewrite, it is forwarded like any other header.
-        assert_eq!(header, [original.unwrap_or("/forged")]);
+        assert_eq!(header, original.as_slice());
         assert!(seen.header("a").is_empty());
     }
 }

@@ -79,9 +79,9 @@ async fn routes_match_the_normalised_path_and_the_upstream_gets_the_clients_spel
 async fn a_rejected_url_names_the_setting_that_accepts_it() {
     let backend = target_echo().await;
     let yaml = config("", "", &[backend.address]);
-    let strict = TestProxy::start(&yaml).await;
-    let settings = "protocol: http\nescaped_slashes: keep\nlenient_urls: true\n";
-    let lenient = TestProxy::start(&yaml.replace("protocol: http\n", settings)).await;
+    let settings = "protocol: http\nescaped_slashes: refuse\nlenient_urls: false\n";
+    let strict = TestProxy::start(&yaml.replace("protocol: http\n", settings)).await;
+    let lenient = TestProxy::start(&yaml).await;
     for (target, setting) in [
         ("/@scope%2fname", "escaped_slashes"),
         ("/café", "lenient_urls"),
@@ -99,7 +99,8 @@ async fn a_rejected_url_names_the_setting_that_accepts_it() {
 #[tokio::test]
 async fn a_rejection_at_a_limit_names_its_setting() {
     let backend = Backend::with_body("hi").await;
-    let proxy = TestProxy::start(&config("max_request_body: 1B", "", &[backend.address])).await;
+    let route = "max_request_body: 1B\n    upgrades: []";
+    let proxy = TestProxy::start(&config(route, "", &[backend.address])).await;
     for (header, setting) in [
         ("content-length: 2", "max_request_body"),
         ("connection: upgrade\r\nupgrade: websocket", "upgrades"),

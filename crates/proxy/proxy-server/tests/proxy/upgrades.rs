@@ -286,7 +286,7 @@ async fn tunnels_data_and_half_close_for_an_http2_client() {
 #[tokio::test(flavor = "local", start_paused = true)]
 async fn a_route_rejects_an_upgrade_that_it_does_not_list() {
     let backend = Backend::with_body("x").await;
-    let plain = start_proxy(&backend, "", "").await;
+    let plain = start_proxy(&backend, "upgrades: []", "").await;
     let other = start_proxy(&backend, "upgrades: [other]", "").await;
     for proxy in [&plain, &other] {
         let mut client = proxy.connect().await;
@@ -729,7 +729,7 @@ async fn a_tunnel_survives_config_changes_and_drains_with_its_route() {
     client.send("still").await;
     expect_bytes(&mut client, b"still").await;
     // Now the route no longer allows the upgrade.
-    let changed = yaml(&elsewhere, "", "");
+    let changed = yaml(&elsewhere, "upgrades: []", "");
     proxy
         .apply(&format!("{changed}drain_timeout: 20ms\n"))
         .await;

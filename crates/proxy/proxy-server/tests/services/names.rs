@@ -101,16 +101,13 @@ async fn an_instance_name_leads_to_that_instance_whatever_the_routes_choose() {
 }
 
 #[tokio::test]
-async fn the_edge_refuses_the_hosts_of_services_from_edition_v0_3() {
+async fn the_edge_refuses_the_hosts_of_services() {
     let edge = "{ kind: Listener, name: edge, bind: 'EDGE', protocol: http }\n---\n\
         { kind: VirtualHost, name: all, domains: ['*'], routes: [{ respond: { status: 200 } }] }";
-    for (edition, status) in [("v0.2", 200), ("v0.3", 404)] {
-        let yaml = format!("{TWO_PORTS}---\n{edge}\n---\n{{ kind: Defaults, edition: {edition} }}");
-        let proxy = TestProxy::start(&yaml).await;
-        let mut client = Client::connect(proxy.address("edge")).await;
-        for url in ["http://api.skein/", "http://A.b.SKEIN.:80/"] {
-            assert_eq!(get(&mut client, url).await.status, status, "{url}");
-        }
-        assert_eq!(get(&mut client, "http://skein.test/").await.status, 200);
+    let proxy = TestProxy::start(&format!("{TWO_PORTS}---\n{edge}")).await;
+    let mut client = Client::connect(proxy.address("edge")).await;
+    for url in ["http://api.skein/", "http://A.b.SKEIN.:80/"] {
+        assert_eq!(get(&mut client, url).await.status, 404, "{url}");
     }
+    assert_eq!(get(&mut client, "http://skein.test/").await.status, 200);
 }

@@ -95,10 +95,8 @@ async fn the_edge_and_the_services_have_separate_routes() {
     let mut mesh = Mesh::start(&format!("{ROUTES}{EDGE}")).await;
     mesh.register("api", &[&api]).await;
     let mut outside = mesh.caller.connect().await;
-    assert_eq!(
-        get(&mut outside, "http://api.skein/v1").await.text(),
-        "edge"
-    );
+    assert_eq!(get(&mut outside, "http://api.skein/v1").await.status, 404);
+    assert_eq!(get(&mut outside, "/v1").await.text(), "edge");
     assert_eq!(get(&mut outside, "/shop").await.text(), "api");
     assert_eq!(
         api.seen()[0].header("x-skein-caller"),

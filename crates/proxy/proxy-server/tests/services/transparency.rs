@@ -5,8 +5,7 @@ use testkit::eventually;
 use crate::harness::Backend;
 use crate::support::Mesh;
 
-const STRICT_EDGE: &str =
-    "---\n{ kind: Defaults, edition: v0.3, max_head_size: 1KiB, trusted_hops: 1 }\n";
+const STRICT_EDGE: &str = "---\n{ kind: Defaults, max_head_size: 1KiB, trusted_hops: 1 }\n";
 
 const GUARDED: &str = "---
 kind: VirtualHost
@@ -73,14 +72,4 @@ async fn an_escaped_slash_evades_no_rule_and_a_mirror_has_its_own_subset() {
     }
     eventually("the copies", || v2.seen().len() == 8).await;
     assert_eq!(v1.seen().len(), 8);
-}
-
-#[tokio::test]
-async fn edition_v0_2_keeps_the_rules_of_the_edge() {
-    let mut mesh = Mesh::start("---\n{ kind: Defaults, edition: v0.2 }\n").await;
-    let api = Backend::with_body("ok").await;
-    mesh.register("api", &[&api]).await;
-    assert_eq!(mesh.get("http://api.skein/a%2Fb").await.status, 400);
-    assert_eq!(mesh.get("http://api.skein/").await.status, 200);
-    assert_eq!(api.seen()[0].header("x-forwarded-for").len(), 1);
 }

@@ -228,21 +228,9 @@ fn request_fields(request: &dyn Request) -> Fields {
     fields.load(":path", &target.map(str::as_bytes));
     fields.load(":method", &[request.method().as_str().as_bytes()]);
     fields.load(":scheme", &[scheme]);
-    let peer = request.unlisted_peer();
-    fields.load_all(request.headers(), |name| match name {
-        "host" | "x-forwarded-proto" | "x-request-id" => false,
-        "x-forwarded-for" => peer.is_none(),
-        _ => true,
+    fields.load_all(request.headers(), |name| {
+        !matches!(name, "host" | "x-forwarded-proto" | "x-request-id")
     });
-    // Plugins trust the last entry, whatever the edition.
-    if let Some(peer) = peer {
-        let mut parts: Vec<&[u8]> = Vec::new();
-        for list in request.headers().get_all("x-forwarded-for") {
-            parts.extend([list.as_bytes(), b", "]);
-        }
-        parts.push(peer.as_bytes());
-        fields.load("x-forwarded-for", &parts);
-    }
     fields.load("x-forwarded-proto", &[scheme]);
     fields.load("x-request-id", &[request.id().as_bytes()]);
     fields

@@ -42,9 +42,6 @@ impl TxnOp {
 }
 
 impl HistoryOp {
-    /// The first version with a config history.
-    pub const SINCE: model::Version = crate::legacy::HISTORY_SINCE;
-
     /// The versions of both branches.
     pub fn versions(&self) -> impl Iterator<Item = &VersionOp> {
         self.success.iter().chain(&self.failure)

@@ -360,7 +360,7 @@ async fn proposed_of(writes: &Writer, command: Command, leader_wait: Duration) -
     let written = writes
         .submit(&Caller::Anonymous, command, leader_deadline)
         .await;
-    Proposed::of(&written.unwrap_err())
+    Proposed::of(&written.expect_err("no leader accepts the write"))
 }
 
 /// A compaction runs in steps, and the leader may have committed some before it failed.

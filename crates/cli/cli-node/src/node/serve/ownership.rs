@@ -12,7 +12,6 @@ use control_api::change::RolloutState::{AwaitingConfirmation, Paused, Running};
 use control_api::{change, v1};
 use model::CONFIG_PREFIX;
 use node_config::serve::{OWNER, plain_text_warning};
-use proxy_config::compiled::Edition;
 use proxy_config::{DEFAULT_NAMESPACE, Kind, Resource, parse_value};
 use sha2::{Digest as _, Sha256};
 use store_api::etcdserverpb::RangeRequest;
@@ -23,14 +22,14 @@ use super::site::{Site, Variant};
 const DIGEST_ANNOTATION: &str = "skein-serve-digest";
 
 /// The resources of the default namespace, at one revision.
-pub(super) struct Stored {
+struct Stored {
     /// By key, with `None` for one that this version cannot read.
-    pub(super) resources: BTreeMap<String, Option<Resource>>,
+    resources: BTreeMap<String, Option<Resource>>,
     revision: i64,
 }
 
 impl Stored {
-    pub(super) async fn read(session: &Session) -> Result<Self, CommandError> {
+    async fn read(session: &Session) -> Result<Self, CommandError> {
         let prefix = format!("{CONFIG_PREFIX}{DEFAULT_NAMESPACE}/");
         let range = RangeRequest {
             range_end: prefix_end(prefix.as_bytes()),
@@ -50,7 +49,7 @@ impl Stored {
     }
 
     /// Commits `change`, and returns the config revision that has it.
-    pub(super) async fn submit(
+    async fn submit(
         &self,
         session: &Session,
         change: change::ApplyRequest,
@@ -94,14 +93,10 @@ impl Stored {
 pub(super) async fn apply(
     session: &Session,
     site: &Site,
-    edition: Edition,
     output: &mut Output<'_>,
 ) -> Result<u64, CommandError> {
     let stored = Stored::read(session).await?;
-    let mut variant = Variant {
-        lists_upgrades: edition < Edition::V0_5,
-        ..Variant::LATEST
-    };
+    let mut variant = Variant::LATEST;
     let change = plan(site, variant, stored.resources.clone(), output)?;
     let result = stored.submit(session, change).await;
     if site.redirect().is_none() {
@@ -123,7 +118,7 @@ pub(super) async fn apply(
     Ok(revision)
 }
 
-pub(super) fn empty_change() -> change::ApplyRequest {
+fn empty_change() -> change::ApplyRequest {
     change::ApplyRequest {
         options: Some(change::ChangeOptions {
             message: "skein serve".to_owned(),
@@ -135,7 +130,7 @@ pub(super) fn empty_change() -> change::ApplyRequest {
     }
 }
 
-pub(super) fn document(resource: &Resource) -> v1::Document {
+fn document(resource: &Resource) -> v1::Document {
     v1::Document {
         source: String::new(),
         json: resource.canonical_json().into(),

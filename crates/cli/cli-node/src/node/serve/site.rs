@@ -38,7 +38,7 @@ pub(super) struct SiteFlags {
 /// The ways in which the resources for the same flags can differ.
 #[derive(Clone, Copy)]
 pub(super) struct Variant {
-    /// Before edition v0.5, a route allows only the upgrades that it lists.
+    /// The route lists the upgrades that it allows.
     pub(super) lists_upgrades: bool,
     /// Port 80 redirects every host, and so also the sites that the user adds.
     pub(super) redirects_all: bool,

@@ -8,7 +8,7 @@ use crate::control::plan::{action, reference};
 
 pub(super) fn version(version: Version) -> pb::Version {
     let origin = match version.origin {
-        Origin::Write => pb::Origin::Unspecified,
+        Origin::Write | Origin::Migration => pb::Origin::Unspecified,
         Origin::Staged => pb::Origin::Staged,
         Origin::AllNow => pb::Origin::AllNow,
         Origin::Rollback => pb::Origin::Rollback,

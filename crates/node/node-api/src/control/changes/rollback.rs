@@ -3,6 +3,7 @@
 use model::ConfigRevision;
 use node_config::history::{self, Access, Delivery, Difference, Origin, Version};
 use node_config::kept::Kept;
+use node_config::migration;
 use node_config::staging::{gate, record};
 use store_mvcc::Image;
 use tonic::Status;
@@ -54,7 +55,7 @@ pub(super) fn plan(
     } else {
         Delivery::PartialRollback
     };
-    let kept = Kept::new(image, ends_rollout).without_edition();
+    let kept = Kept::new(image, ends_rollout).without_settings();
     for difference in &mut differences {
         difference.after = kept.value(&difference.key, difference.after.take());
     }
@@ -91,7 +92,7 @@ fn back_to(
     access: &Access<'_>,
     target: ConfigRevision,
 ) -> Result<Vec<Difference>, Status> {
-    let mut differences = history::diff(image, image.config_revision(), target)?;
+    let mut differences = migration::rollback_to(image, target)?;
     differences.retain(|it| access.controls(&it.key));
     Ok(differences)
 }
@@ -107,9 +108,12 @@ fn undoes_one_write(image: &Image, access: &Access<'_>, target: ConfigRevision) 
     })
 }
 
-/// The newest version that changed a resource. One that only ended a roll-out has nothing to undo.
+/// The newest version that changed a resource. One that only ended a roll-out has nothing to undo,
+/// and neither has the migration.
 fn last_change(image: &Image, access: &Access<'_>) -> Result<ConfigRevision, Status> {
-    let is_change = |it: &Version| it.resource_count > 0 && concerns(access, it.number);
+    let is_change = |it: &Version| {
+        it.resource_count > 0 && it.origin != Origin::Migration && concerns(access, it.number)
+    };
     let last = history::versions(image).rfind(is_change);
     let missing = || Status::not_found("skein: the history has no change to undo");
     let last = last.ok_or_else(missing)?.number;

@@ -18,8 +18,8 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use super::ChangeService;
 use super::apply::{self, Apply};
-use super::{ChangeService, check_cluster_version};
 use crate::control::assessor::Assessor;
 use crate::control::precondition;
 use crate::control::proposals::SelectionCache;
@@ -42,7 +42,6 @@ impl Proposals for ProposalService {
         let request = std::mem::take(call.get_mut());
         let timeout = rpc::response_timeout(call.metadata().as_ref());
         let ids = accepted_ids(call.metadata())?;
-        let is_0_3_client = ids.is_none();
         let assessor = Assessor {
             reporters: self.reporters.clone(),
             status: self.status.clone(),
@@ -58,10 +57,7 @@ impl Proposals for ProposalService {
             .changes
             .apply_change(call, request.if_revision, Some(assessor));
         let mut written = applying.await?;
-        let mut assessed = std::mem::take(&mut written.assessed);
-        if is_0_3_client && let Some(verdict) = &mut assessed.verdict {
-            verdict.translate_for_0_3();
-        }
+        let assessed = std::mem::take(&mut written.assessed);
         let impact = assessed
             .verdict
             .as_ref()
@@ -95,15 +91,11 @@ impl ChangeService {
         write.assessor = assessor;
         let (request, caller) = (call.into_inner(), write.caller.clone());
         let apply = blocking::run(move || Apply::read(&request, caller)).await?;
-        let needs_history = delivery != Delivery::default() || !write.request.message.is_empty();
         let (keys, caller) = (self.keys.clone(), write.caller.clone());
         let planner = move |image: &Image| {
             if delivery == Delivery::AllNow {
                 // It ends any writer's roll-out, and overrides the policy.
                 Access::new(image, &caller).check_all("--all-now")?;
-            }
-            if needs_history {
-                check_cluster_version(image)?;
             }
             let plan = apply.plan(image, &keys)?;
             if let Some(revision) = if_revision {

@@ -16,9 +16,9 @@ struct Leader {
 }
 
 impl Leader {
-    fn at(version: model::Version) -> Self {
+    fn new() -> Self {
         let mut machine = Machine::new();
-        let downgrade = false;
+        let (version, downgrade) = (model::Version::CURRENT, false);
         let agreed = Command::SetClusterVersion(SetVersionOp { version, downgrade });
         machine.apply(&Proposal::internal(agreed)).result.unwrap();
         Self {
@@ -68,7 +68,7 @@ fn cluster(port: u16) -> Command {
 
 #[test]
 fn a_write_without_effect_is_no_version_and_passes_during_a_rollout() {
-    let mut leader = Leader::at(HistoryOp::SINCE);
+    let mut leader = Leader::new();
     leader.put(1, Delivery::default()).unwrap();
     leader.put(2, STAGED).unwrap();
     leader.put(2, Delivery::default()).unwrap();
@@ -90,7 +90,7 @@ fn a_write_without_effect_is_no_version_and_passes_during_a_rollout() {
 
 #[test]
 fn a_plan_from_another_revision_is_refused() {
-    let mut leader = Leader::at(HistoryOp::SINCE);
+    let mut leader = Leader::new();
     let planned = ChangeRequest {
         base: Some(ConfigRevision(0)),
         ..ChangeRequest::default()
@@ -100,16 +100,8 @@ fn a_plan_from_another_revision_is_refused() {
 }
 
 #[test]
-fn nothing_is_recorded_or_staged_before_the_upgrade() {
-    let mut leader = Leader::at(model::Version::FIRST);
-    leader.put(1, Delivery::default()).unwrap();
-    assert_eq!(leader.machine.image().len(), 1);
-    assert!(leader.put(2, STAGED).unwrap_err().contains("upgrade"));
-}
-
-#[test]
 fn deleting_the_config_makes_space_in_a_store_that_it_has_filled() {
-    let mut leader = Leader::at(HistoryOp::SINCE);
+    let mut leader = Leader::new();
     leader.put(1, Delivery::default()).unwrap();
     leader.quota_bytes = 1_000;
     let delete = Command::Delete(DeleteOp::new(KeyRange::prefix("/skein/")));
@@ -118,7 +110,6 @@ fn deleting_the_config_makes_space_in_a_store_that_it_has_filled() {
     assert_eq!(leader.machine.image().oldest_config_revision().0, 2);
 }
 
-const V0_3: model::Version = model::Version { major: 0, minor: 3 };
 const ENDPOINTS: &str = "endpoints: [10.0.0.1:80]";
 
 impl Leader {
@@ -135,7 +126,7 @@ impl Leader {
 
 #[test]
 fn only_a_change_that_is_independent_overtakes_a_rollout() {
-    let mut leader = Leader::at(V0_3);
+    let mut leader = Leader::new();
     leader.put(1, STAGED).unwrap();
     let host = "{domains: [shop.test], routes: [{to: default/a}]}";
     let refusal = leader.put_at("shop/VirtualHost/web", host).unwrap_err();
@@ -144,24 +135,15 @@ fn only_a_change_that_is_independent_overtakes_a_rollout() {
     assert!(refusal.contains("skein rollout abort"), "{refusal}");
     leader.put_at("shop/Cluster/b", ENDPOINTS).unwrap();
 
-    let (version, downgrade) = (HistoryOp::SINCE, true);
-    let downgrade = Command::SetClusterVersion(SetVersionOp { version, downgrade });
-    let refusal = leader.write(downgrade, &ChangeRequest::default());
-    assert!(refusal.unwrap_err().contains("before the downgrade"));
     leader.quota_bytes = 1_000;
     let refusal = leader.put_at("shop/Cluster/c", ENDPOINTS).unwrap_err();
     assert!(refusal.contains("the history cannot keep"), "{refusal}");
-
-    let mut upgrading = Leader::at(HistoryOp::SINCE);
-    upgrading.put(1, STAGED).unwrap();
-    let refusal = upgrading.put_at("shop/Cluster/b", ENDPOINTS).unwrap_err();
-    assert!(refusal.starts_with(control_api::MUST_WAIT), "{refusal}");
 }
 
 #[test]
 fn a_revision_shows_the_staged_change_only_on_a_node_that_runs_it() {
     use crate::staging::testing::{in_first_stage, name};
-    let (mut leader, cache) = (Leader::at(V0_3), ConfigCache::default());
+    let (mut leader, cache) = (Leader::new(), ConfigCache::default());
     leader.put(1, STAGED).unwrap();
     let known = record::current(&leader.machine.image()).unwrap();
     let next = in_first_stage(rollout::Rollout::clone(&known.rollout));
@@ -183,7 +165,7 @@ fn a_revision_shows_the_staged_change_only_on_a_node_that_runs_it() {
 }
 
 #[test]
-fn a_range_from_outside_cannot_delete_config_from_edition_0_3_on() {
+fn a_range_from_outside_cannot_delete_config() {
     let request = ChangeRequest::default();
     let range = |from: &'static str, to: &'static str| {
         DeleteOp::new(KeyRange::from_etcd(from.into(), to.into()))
@@ -199,13 +181,11 @@ fn a_range_from_outside_cannot_delete_config_from_edition_0_3_on() {
             failure: vec![Op::Delete(delete.clone())],
             ..TxnOp::default()
         });
-        for version in [HistoryOp::SINCE, V0_3] {
-            let mut leader = Leader::at(version);
-            leader.put(1, Delivery::default()).unwrap();
-            for command in [txn.clone(), Command::Delete(delete.clone())] {
-                let is_refused = leader.write(command, &request).is_err();
-                assert_eq!(is_refused, is_wide && version == V0_3, "{delete:?}");
-            }
+        let mut leader = Leader::new();
+        leader.put(1, Delivery::default()).unwrap();
+        for command in [txn, Command::Delete(delete.clone())] {
+            let is_refused = leader.write(command, &request).is_err();
+            assert_eq!(is_refused, is_wide, "{delete:?}");
         }
     }
 }

@@ -105,12 +105,11 @@ fn only_a_change_that_undoes_the_rollout_passes_during_one() {
             "{refused}"
         );
     }
-    assert!(check_downgrade(&with_active(&active).image()).is_err());
     for delivery in [Delivery::AllNow, Delivery::Rollback] {
         let mut machine = with_active(&active);
         submit(&mut machine, delivery, &[CLUSTER], &[]).unwrap();
         let image = machine.image();
-        assert!(record::current(&image).is_none() && check_downgrade(&image).is_ok());
+        assert!(record::current(&image).is_none());
         let ended = record::find(&image, 7).unwrap();
         assert_eq!((ended.state, ended.reverted_in), (State::Aborted, Some(1)));
         assert!(ended.reason.contains("ann"), "{}", ended.reason);
@@ -138,7 +137,6 @@ fn the_record_has_the_scope_of_the_change() {
     let listener = "{kind: Listener, name: web, bind: ':80', protocol: http, nodes: [n1]}";
     let rollout = started(STAGED, &[], &[listener]).unwrap().rollout;
     assert_eq!(rollout.change.affected.as_ref().unwrap().len(), 1);
-    assert_eq!(rollout.change.selectors.len(), 1);
 }
 
 #[test]

@@ -45,14 +45,12 @@ pub struct CallRuleSpec {
     ///
     /// Default: the rule matches no login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub logins: Option<Vec<Name>>,
     /// The call must be for one of these ports of the Service. All unnamed ports lead to the same
     /// instance port, so listing one of them matches them all.
     ///
     /// Default: any port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub ports: Option<Vec<PortRef>>,
     /// The method must be one of these.
     ///

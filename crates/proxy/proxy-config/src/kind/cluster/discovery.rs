@@ -7,7 +7,6 @@ use foldhash::fast::RandomState;
 
 use super::Cluster;
 use crate::kind::cluster::endpoint::{DiscoveryTarget, Endpoint, EndpointLookup, EndpointSource};
-use crate::policy::edition::Edition;
 use crate::policy::subset::Subsets;
 
 /// The maximum number of endpoints in a cluster; further ones are ignored.
@@ -21,11 +20,8 @@ impl Cluster {
 
     /// Whether calls stay in the caller's zone while any instance there is healthy. A panic
     /// threshold declares that a few instances cannot carry the load.
-    pub fn stays_in_zone(&self, edition: Edition) -> bool {
-        edition >= Edition::V0_4
-            && self.service.is_some()
-            && self.prefer_zone
-            && self.panic_threshold == 0
+    pub fn stays_in_zone(&self) -> bool {
+        self.service.is_some() && self.prefer_zone && self.panic_threshold == 0
     }
 
     /// This cluster with the endpoints that `found` returns for its discovery targets. For

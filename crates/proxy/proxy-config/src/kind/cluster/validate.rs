@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use super::ClusterSpec;
 use crate::kind::cluster::endpoint::EndpointSpec;
 use crate::policy::balance::Balance;
-use crate::policy::limits::OLD_LIMIT;
+use crate::policy::limits::DEFAULT_LIMIT;
 use crate::policy::upstream_http::UpstreamHttp;
 use crate::validation::Validator;
 
@@ -92,7 +92,7 @@ fn validate_http(spec: &ClusterSpec, at: Validator<'_>) {
         spec.http2 != Default::default() && spec.http() == UpstreamHttp::H1,
         "the cluster uses HTTP/1.1; add `http: h2` or `http: auto`, or remove it",
     );
-    let (limits, _) = spec.limits.compile(OLD_LIMIT);
+    let (limits, _) = spec.limits.compile(DEFAULT_LIMIT);
     at.field("limits").field("requests").warn_if(
         spec.http() == UpstreamHttp::H1
             && spec

@@ -60,7 +60,6 @@ pub struct ExtAuthzSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-query-since" = "0.3"))]
     pub url: Option<HttpUrl>,
     /// The protocol that the service implements.
     ///
@@ -91,19 +90,16 @@ pub struct ExtAuthzSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-query-since" = "0.3"))]
     pub path_prefix: Option<CheckTarget>,
     /// The path and query of every check. Required for forward auth with `cluster`.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub path: Option<CheckTarget>,
     /// Turns the service's 401 into a redirect, for a GET, a HEAD or a browser's form. Not for gRPC.
     ///
     /// Default: the client receives the 401.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub sign_in: Option<SignInSpec>,
     /// The request headers that the service receives. `protocol: http` always includes
     /// `authorization`, and forward auth also `cookie`.
@@ -158,7 +154,6 @@ pub enum AuthzProtocol {
     Grpc,
     /// The service receives a GET of one fixed URL, and allows the request with any 2xx, as with
     /// nginx's `auth_request` and the forward auth of Traefik and Caddy.
-    #[schemars(extend("x-since" = "0.3"))]
     ForwardAuth,
 }
 

@@ -16,7 +16,6 @@ use super::jwt::{ClaimHeader, is_issuer, validate_claim_headers};
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
 use crate::kind::secret::secret_dependency;
-use crate::policy::edition::Edition;
 use crate::policy::tls::CaSource;
 use crate::validation::Validator;
 use crate::value::http::HeaderName;
@@ -119,40 +118,34 @@ pub struct OidcSpec {
     /// How long a session continues after its refresh was due, while the provider or the store is
     /// unavailable. At most `720h`.
     ///
-    /// Default: `1h`, or the whole session before `edition: v0.4`.
+    /// Default: `1h`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub max_stale: Option<Time>,
     /// The claims that a session keeps for later filters, in addition to those of
     /// `claims_to_headers`. A rule that needs a dropped claim denies the request.
     ///
     /// Default: all that fit into the cookies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub keep_claims: Option<Vec<String>>,
     /// The URL of the discovery document, which must still name `issuer`.
     ///
     /// Default: `/.well-known/openid-configuration` below `issuer`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub discovery_url: Option<HttpUrl>,
     /// Endpoints that replace the discovered ones.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub endpoints: OidcEndpointsSpec,
     /// How `client_secret` is sent.
     ///
     /// Default: `basic`, unless the discovery document lists only other methods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub client_auth: Option<OidcClientAuth>,
     /// What a logout does at the provider.
     ///
     /// Default: `full`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub provider_logout: ProviderLogout,
 }
 
@@ -287,7 +280,7 @@ impl FilterSettings for OidcSpec {
             logout_path: self.logout_path().to_owned(),
             post_logout_url: post_logout_url.clone(),
             session_lifetime: session_lifetime.map_or(LIFETIME_DEFAULT, |time| time.0),
-            max_stale: max_stale.map(|time| time.0),
+            max_stale: max_stale.map_or(MAX_STALE_DEFAULT, |time| time.0),
             keep_claims: keep_claims.clone(),
             discovery_url: discovery_url.clone(),
             endpoints: endpoints.clone(),
@@ -388,7 +381,8 @@ pub struct Oidc {
     pub post_logout_url: Option<HttpUrl>,
     /// The time from a login to the end of its session.
     pub session_lifetime: Duration,
-    max_stale: Option<Duration>,
+    /// How long a session continues after its refresh was due.
+    pub max_stale: Duration,
     /// `None` keeps all claims that fit.
     pub keep_claims: Option<Vec<String>>,
     /// `None` for the document below `issuer`.
@@ -399,17 +393,6 @@ pub struct Oidc {
     pub client_auth: Option<OidcClientAuth>,
     /// What a logout does at the provider.
     pub provider_logout: ProviderLogout,
-}
-
-impl Oidc {
-    /// How long a session continues after its refresh was due.
-    pub fn max_stale(&self, edition: Edition) -> Duration {
-        match self.max_stale {
-            Some(time) => time,
-            None if edition < Edition::V0_4 => LIFETIME_MAX,
-            None => MAX_STALE_DEFAULT,
-        }
-    }
 }
 
 impl fmt::Display for Oidc {

@@ -50,7 +50,6 @@ pub struct RateLimitSpec {
     ///
     /// Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub concurrent: Option<u32>,
     /// What selects a request's bucket. With a list, each combination of values has its own.
     ///
@@ -71,21 +70,18 @@ pub struct RateLimitSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub exempt: Vec<Network>,
     /// Other limits for some requests. The first plan that matches applies instead of the filter's
     /// own limits.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub plans: Vec<PlanSpec>,
     /// Adds `RateLimit-Limit`, `RateLimit-Remaining`, `RateLimit-Reset` and `RateLimit-Policy` to
     /// responses, except in a dry run.
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub headers: bool,
 }
 

@@ -68,7 +68,6 @@ pub struct WasmSpec {
     ///
     /// Default: 10s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub cpu_limit: Option<Time>,
     /// The CPU limit in microseconds, if `cpu_limit` is not set: 10000 to 1000000000. Less than a
     /// second counts as 1s, and more than ten seconds as 10s.
@@ -92,7 +91,6 @@ pub struct WasmSpec {
     ///
     /// Default: false; pausing the headers also holds back the body.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub pause_headers_only: bool,
     /// Lets a request continue without the plugin if the plugin traps or exceeds a limit.
     ///

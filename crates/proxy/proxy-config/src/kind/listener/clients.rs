@@ -7,7 +7,6 @@ use std::time::Duration;
 use crate::kind::defaults::Defaults;
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::policy::connections::ConnectionKeepalive;
-use crate::policy::edition::Edition;
 use crate::policy::forwarded::{ForwardingPolicy, UntrustedHeaders};
 use crate::policy::sni_domains::SniDomains;
 use crate::value::network::NetworkSet;
@@ -31,7 +30,7 @@ const SERVICE_PORT_HEAD: HeadSize = HeadSize {
 /// What the clients of a listener are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum ClientRole {
-    /// Any clients, and local services under edition v0.2.
+    /// Any clients.
     #[default]
     Edge,
     /// Local services, whose calls pass as they were sent.
@@ -65,7 +64,7 @@ pub struct ClientSettings {
     pub trusted_hops: Option<u32>,
     /// The peers whose forwarded headers are trusted.
     pub trusted_proxies: Option<NetworkSet>,
-    /// What happens to those of other peers; `None` leaves it to the edition.
+    /// What happens to those of other peers; `None` removes them.
     pub untrusted_headers: Option<UntrustedHeaders>,
     /// The hosts that need a matching SNI; `None` if none does.
     pub sni_domains: Option<Arc<SniDomains>>,
@@ -96,14 +95,7 @@ pub struct ClientTimeouts {
 impl ClientSettings {
     /// The settings for the calls of local services. A caller is the client, whatever proxies are in
     /// front of the edge, but it may pass on the forwarded headers that it has received.
-    pub fn for_service_calls(edition: Edition) -> Self {
-        let edge = Self {
-            trusted_hops: Some(0),
-            ..Self::default()
-        };
-        if edition < Edition::V0_3 {
-            return edge;
-        }
+    pub fn for_service_calls() -> Self {
         Self {
             role: ClientRole::Service,
             head_timeout: Some(SERVICE_IDLE_TIMEOUT),
@@ -112,7 +104,8 @@ impl ClientSettings {
             request_timeout: Some(Duration::ZERO),
             escaped_slashes: Some(EscapedSlashes::Keep),
             lenient_urls: Some(true),
-            ..edge
+            trusted_hops: Some(0),
+            ..Self::default()
         }
     }
 
@@ -120,7 +113,7 @@ impl ClientSettings {
     pub(crate) fn for_service_port() -> Self {
         Self {
             role: ClientRole::Node,
-            ..Self::for_service_calls(Edition::V0_3)
+            ..Self::for_service_calls()
         }
     }
 
@@ -158,36 +151,29 @@ impl ClientSettings {
 
     /// The effective number of trusted proxy hops.
     pub fn trusted_hops(&self, defaults: &Defaults) -> u32 {
-        self.forwarding(defaults, Edition::LATEST).hops
+        self.forwarding(defaults).hops
     }
 
     /// Whether `peer` is in the effective `trusted_proxies`.
     pub(super) fn lists_proxy(&self, peer: IpAddr, defaults: &Defaults) -> bool {
-        let proxies = self.forwarding(defaults, Edition::LATEST).proxies;
+        let proxies = self.forwarding(defaults).proxies;
         proxies.is_some_and(|it| it.contains(peer))
     }
 
     /// The effective treatment of forwarded headers.
     #[inline]
-    pub fn forwarding<'a>(
-        &'a self,
-        defaults: &'a Defaults,
-        edition: Edition,
-    ) -> ForwardingPolicy<'a> {
+    pub fn forwarding<'a>(&'a self, defaults: &'a Defaults) -> ForwardingPolicy<'a> {
         // Together they describe one chain of proxies, so they are inherited together.
         let (proxies, hops) = match (self.trusted_proxies.as_ref(), self.trusted_hops) {
             (None, None) => (defaults.trusted_proxies.as_ref(), defaults.trusted_hops),
             (proxies, hops) => (proxies, hops.unwrap_or(0)),
         };
-        let is_strict = proxies.is_some() || (edition >= Edition::V0_3 && !self.is_transparent());
-        let untrusted = self
-            .untrusted_headers
-            .or_else(|| is_strict.then_some(UntrustedHeaders::Remove));
+        let is_edge = !self.is_transparent();
         ForwardingPolicy {
             proxies,
             hops,
-            removes_untrusted: untrusted == Some(UntrustedHeaders::Remove),
-            appends_before_routing: untrusted.is_some(),
+            removes_untrusted: is_edge && self.untrusted_headers != Some(UntrustedHeaders::Keep),
+            appends_peer: is_edge,
         }
     }
 

@@ -253,7 +253,6 @@ impl JsonSchema for PortSpec {
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
         let mut named = generator.subschema_for::<NamedPortSpec>();
         named.insert("type".to_owned(), "object".into());
-        named.insert("x-since".to_owned(), "0.3".into());
         json_schema!({ "anyOf": [generator.subschema_for::<u16>(), named] })
     }
 }

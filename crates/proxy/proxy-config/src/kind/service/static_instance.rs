@@ -36,13 +36,12 @@ pub struct StaticInstanceSpec {
     ///
     /// Default: each port's `target`, or none if `address` is a socket.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(with = "BTreeMap<String, u16>", extend("x-since" = "0.3"))]
+    #[schemars(with = "BTreeMap<String, u16>")]
     pub ports: BTreeMap<PortName, u16>,
     /// Its name in `NAME.SERVICE.NAMESPACE.instances.skein`.
     ///
     /// Default: the node's name, numbered from the second instance on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub name: Option<String>,
     /// The node that runs the instance.
     ///

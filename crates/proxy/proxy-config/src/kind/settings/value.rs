@@ -113,7 +113,7 @@ impl JsonSchema for SettingSpec {
         let only = |field: &str, value: Json| {
             json!({
                 "type": "object", "required": [field], "maxProperties": 1,
-                "additionalProperties": value, "x-since": "0.4",
+                "additionalProperties": value,
             })
         };
         let file = only("from_file", json!({ "type": "string" }));

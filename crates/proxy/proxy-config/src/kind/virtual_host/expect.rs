@@ -55,7 +55,6 @@ pub struct Expectation {
     ///
     /// Default: an address that is in no route's `client_ips`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     #[serde(deserialize_with = "address")]
     pub client_ip: Option<IpAddr>,
     /// The expected cluster, address or Service: the route's only target, or one of its weighted
@@ -169,7 +168,7 @@ impl Expectation {
             headers: &headers,
             client: self.client_ip,
         };
-        // Without a setting, every edition responds with 400 to a slash that could evade a rule.
+        // Without a setting, a listener responds with 400 to a slash that could evade a rule.
         let default = (self.status == Some(INVALID_PATH)).then_some(EscapedSlashes::Keep);
         let setting = host.escaped_slashes.or(default);
         VirtualHost::check_escaped_slashes(setting, &[], &request, |it| host.route(it))?;

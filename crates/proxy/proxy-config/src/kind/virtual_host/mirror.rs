@@ -37,20 +37,17 @@ pub struct MirrorSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub service: Option<Reference>,
     /// The port of `service`, by name or number.
     ///
     /// Default: as for a route's target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub port: Option<PortRef>,
     /// Sends the copies only to the endpoints with these labels, such as `{ version: v2 }`. The
     /// route's `subset` does not apply to a mirror.
     ///
     /// Default: all endpoints.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub subset: BTreeMap<String, String>,
     /// The percentage of requests to mirror, 0 to 100, such as 0.5.
     ///

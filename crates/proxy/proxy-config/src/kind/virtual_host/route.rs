@@ -47,7 +47,6 @@ pub struct RouteSpec {
     ///
     /// Default: none; metrics use the route's position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub name: Option<Name>,
     /// The conditions that a request must meet.
     ///
@@ -58,14 +57,12 @@ pub struct RouteSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub filters: Box<[FilterSpec]>,
     /// The filters of the listener and the virtual host that do not run for this route, by name or
     /// by type.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub skip_filters: Box<[Name]>,
     /// Forwards requests to these clusters, to an address such as `localhost:3000`, or to a
     /// Service: `{ service: NAME }`.
@@ -92,7 +89,6 @@ pub struct RouteSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub files: Option<Box<FilesSpec>>,
     /// The timeout from the last byte of the request to the end of the response, including retries.
     /// While the request body is being sent, the timeout also limits each wait for a connection or
@@ -106,8 +102,7 @@ pub struct RouteSpec {
     /// Aborts a request that has had no traffic in either direction for this long. `0s` disables
     /// it.
     ///
-    /// Default: the listener's `stream_idle_timeout` (`5m`). For service calls with edition v0.3,
-    /// none.
+    /// Default: the listener's `stream_idle_timeout` (`5m`). For service calls, none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<Time>,
     /// The timeout from the request head to the end of the response, including the time to receive
@@ -124,8 +119,7 @@ pub struct RouteSpec {
     pub grpc_timeout_max: Option<Time>,
     /// A larger request body is rejected with 413 as soon as its size is known. A gRPC stream
     /// counts as one body; data after an upgrade does not count. `0B` means no limit. A route
-    /// without `to` checks only `Content-Length`, and only if it sets this itself, which requires
-    /// version 0.4 on all nodes.
+    /// without `to` checks only `Content-Length`, and only if it sets this itself.
     ///
     /// Default: `max_request_body` of Defaults (no limit).
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -134,7 +128,6 @@ pub struct RouteSpec {
     ///
     /// Default: `buffering` of the virtual host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub buffering: Option<Box<BufferingSpec>>,
     /// The retry policy. `{ times: 0 }` disables retries.
     ///
@@ -148,8 +141,7 @@ pub struct RouteSpec {
     /// 405, and other upgrades are not forwarded. `"*"` allows every protocol except `h2c` and the
     /// others that replace HTTP itself; it does not include `connect`.
     ///
-    /// Default: `["*"]`, or none before edition v0.5. From a host under `.skein` to a Service,
-    /// those of that Service.
+    /// Default: `["*"]`. From a host under `.skein` to a Service, those of that Service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrades: Option<Box<[UpgradeName]>>,
     /// The hash key for clusters that use `ring_hash` or `maglev`. Requests with the same key go to
@@ -178,25 +170,21 @@ pub struct RouteSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub error_pages: Box<[ErrorPageSpec]>,
     /// While this file exists, every request gets it, before any filter runs.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.5"))]
     pub maintenance: Option<Box<MaintenanceSpec>>,
     /// Which requests go to which access logs of Defaults.
     ///
     /// Default: the virtual host's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub access_log: Option<Box<LogSelection>>,
     /// Which requests are traced.
     ///
     /// Default: the virtual host's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub tracing: Option<SamplingSpec>,
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::route::{Route, RouteSpec};
 use crate::kind::context::CompileContext;
-use crate::kind::defaults::CompiledDefaults;
+use crate::kind::defaults::{CompiledDefaults, file_scope};
 use crate::kind::filter::{FilterList, FilterSpec, RouteFilters, RouteKey};
 use crate::kind::service::{Service, ServiceSpec};
 use crate::kind::virtual_host::action::{Action, FilesAction};
@@ -12,6 +12,7 @@ use crate::kind::virtual_host::limits::RouteLimits;
 use crate::kind::virtual_host::service_hosts::is_service_host;
 use crate::policy::buffering::{Buffering, BufferingSpec};
 use crate::policy::error_pages::{ErrorPageSpec, ErrorPages};
+use crate::policy::files::FileScope;
 use crate::policy::hash::HashSpec;
 use crate::policy::headers::{HeaderChanges, HeadersSpec};
 use crate::policy::retry::compiled::PolicySource;
@@ -26,6 +27,7 @@ use crate::value::units::{Size, Time};
 pub(super) struct RouteCompiler<'a> {
     context: &'a CompileContext<'a>,
     defaults: Arc<CompiledDefaults>,
+    file_scope: FileScope,
     host_headers: Arc<HeaderChanges>,
     host_pages: ErrorPages,
     host_telemetry: Telemetry,
@@ -48,6 +50,7 @@ impl<'a> RouteCompiler<'a> {
         Self {
             context,
             defaults: CompiledDefaults::from_outputs(context.outputs),
+            file_scope: file_scope(context),
             host_headers: Arc::new(host_headers),
             host_pages,
             host_telemetry,
@@ -104,12 +107,11 @@ impl<'a> RouteCompiler<'a> {
             Some(to) => Some(to.compile(subset, self.context)?),
             None => None,
         };
-        let namespace = self.context.resource.namespace();
         let action = match (redirect, respond, files) {
             (Some(redirect), ..) => Action::Redirect(Box::new(redirect.compile(matches))),
             (_, Some(respond), _) => Action::Respond(respond.compile()),
             (.., Some(files)) => Action::Files(FilesAction::new(
-                files.compile(namespace, self.context)?,
+                files.compile(&self.file_scope, self.context)?,
                 to,
             )),
             (None, None, None) => Action::Forward(to?),
@@ -117,7 +119,7 @@ impl<'a> RouteCompiler<'a> {
         let service = self.called_service(&action);
         let limits = self.limits(spec, service.is_some());
         let mirrors = mirror.iter().map(|spec| spec.compile(self.context));
-        let own_pages = ErrorPageSpec::compile_all(error_pages, namespace);
+        let own_pages = ErrorPageSpec::compile_all(error_pages, &self.file_scope);
         let key = name.clone().map_or(RouteKey::Index(index), RouteKey::Name);
         Some(Route {
             virtual_host: self.context.resource.name(),
@@ -139,7 +141,7 @@ impl<'a> RouteCompiler<'a> {
             headers: self.headers(headers)?,
             telemetry: self.host_telemetry.with(access_log.as_deref(), *tracing),
             error_pages: [self.host_pages.clone(), own_pages],
-            maintenance: maintenance.as_ref().map(|it| it.compile(namespace)),
+            maintenance: maintenance.as_ref().map(|it| it.compile(&self.file_scope)),
             filters: self.filters(&key, filters, skip_filters)?,
         })
     }
@@ -154,10 +156,9 @@ impl<'a> RouteCompiler<'a> {
     }
 
     fn upgrades(&self, spec: &RouteSpec, service: Option<&Service>) -> Upgrades {
-        let has_built_in = spec.to.is_some() && self.defaults.inherited.is_transparent;
         match (spec.upgrades.as_deref(), service) {
             (None | Some([]), Some(service)) => service.upgrades.clone(),
-            (None, None) if has_built_in => Upgrades::built_in(),
+            (None, None) if spec.to.is_some() => Upgrades::built_in(),
             (names, _) => Upgrades::new(names.unwrap_or_default()),
         }
     }

@@ -10,7 +10,6 @@ use proxy_syntax::Diagnostic;
 use super::Linked;
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::{Kind, Spec};
-use crate::policy::edition::Edition;
 use crate::value::name::DEFAULT_NAMESPACE;
 
 impl Linked {
@@ -38,7 +37,7 @@ impl Linked {
     }
 
     /// An error for each route to the Service `id` from a namespace that it does not permit.
-    pub(crate) fn foreign_edge_routes(&self, id: &ResourceId, edition: Edition) -> Vec<Diagnostic> {
+    pub(crate) fn foreign_edge_routes(&self, id: &ResourceId) -> Vec<Diagnostic> {
         let mut errors = Vec::new();
         let Some(Spec::Service(spec)) = self.applied.resource(id).map(|it| &it.spec) else {
             return errors;
@@ -52,7 +51,7 @@ impl Linked {
             .referrers(id)
             .filter(|it| !permitted.contains(&&*it.name.namespace));
         for referrer in foreign.filter_map(|it| self.applied.resource(it)) {
-            if spec.edge_namespaces.is_none() && (edition < Edition::V0_3 || !self.is_covered(id)) {
+            if spec.edge_namespaces.is_none() && !self.applied.is_covered(id) {
                 break;
             }
             let namespace = referrer.namespace();
@@ -68,17 +67,5 @@ impl Linked {
             );
         }
         errors
-    }
-
-    fn is_covered(&self, service: &ResourceId) -> bool {
-        let all = self.applied.of_kind(Kind::Authorization);
-        all.filter(|it| *it.namespace() == service.name.namespace)
-            .any(|it| match &it.spec {
-                Spec::Authorization(spec) => spec
-                    .service
-                    .as_ref()
-                    .is_none_or(|it| it.as_str() == &*service.name.name),
-                _ => false,
-            })
     }
 }

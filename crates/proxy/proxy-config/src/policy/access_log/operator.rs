@@ -213,15 +213,6 @@ pub enum CertificateField {
     Pem,
 }
 
-impl CertificateField {
-    pub(crate) fn is_new_in_0_3(self) -> bool {
-        matches!(
-            self,
-            Self::Sha1Fingerprint | Self::Issuer | Self::Serial | Self::Pem
-        )
-    }
-}
-
 /// The operators that take no argument.
 #[rustfmt::skip]
 const PLAIN: &[(&str, Operator)] = {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use model::Version;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -13,7 +12,6 @@ use super::*;
 use crate::kind::Spec;
 use crate::kind::resource::Resource;
 use crate::pipeline::parse::{parse_documents, parse_value};
-use crate::pipeline::since::newer_than;
 
 fn parse(access_log: &str) -> Result<Resource, Vec<String>> {
     let text = format!("kind: Defaults\naccess_log: {access_log}\n");
@@ -79,9 +77,6 @@ fn every_spelling_has_one_stored_form() {
         let value: Value = serde_json::from_slice(&canonical).unwrap();
         assert_eq!(value["access_log"], stored, "{written}");
         assert_eq!(parse_value(&resource.key(), &canonical).unwrap(), resource);
-        // Version 0.1 reads only the keywords.
-        let gated = newer_than(Version { major: 0, minor: 1 }, &resource.key(), &canonical);
-        assert_eq!(gated.is_empty(), stored.is_string(), "{written}");
     }
 }
 

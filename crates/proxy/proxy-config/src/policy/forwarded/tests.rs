@@ -12,7 +12,7 @@ fn client(lines: &[u8], hops: u32) -> String {
         proxies: Some(&proxies),
         hops,
         removes_untrusted: true,
-        appends_before_routing: true,
+        appends_peer: true,
     };
     let found = policy.client(lines.split(|byte| *byte == b'\n'));
     found.map(|it| it.to_string()).unwrap_or_default()

@@ -90,7 +90,6 @@ impl<T: JsonSchema> JsonSchema for OrSecret<T> {
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
         let mut secret = generator.subschema_for::<HeaderSecretSpec>();
         secret.insert("type".to_owned(), "object".into());
-        secret.insert("x-since".to_owned(), "0.3".into());
         json_schema!({ "anyOf": [generator.subschema_for::<T>(), secret] })
     }
 }

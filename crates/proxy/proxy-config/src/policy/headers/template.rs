@@ -114,14 +114,6 @@ impl Variable {
         })
     }
 
-    pub(crate) fn is_new_in_0_3(&self) -> bool {
-        match self {
-            Self::ClientCertificate(field) => field.is_new_in_0_3(),
-            Self::Tls(_) | Self::LocalPort | Self::Hostname | Self::TraceId => true,
-            _ => false,
-        }
-    }
-
     fn is_response_only(&self) -> bool {
         matches!(self, Self::Endpoint | Self::Status)
     }
@@ -174,7 +166,7 @@ impl HeaderTemplate {
     }
 
     /// The name of the first variable that passes `test`, unless it takes an argument.
-    pub(crate) fn find_variable(&self, test: fn(&Variable) -> bool) -> Option<&'static str> {
+    fn find_variable(&self, test: fn(&Variable) -> bool) -> Option<&'static str> {
         let Value::Dynamic(parts) = &self.value else {
             return None;
         };

@@ -55,14 +55,12 @@ pub struct ListenerTlsFields {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub issuer: Option<IssuerKind>,
     /// For `issuer: auto`: replaces fields of the `acme` of Defaults. With another `directory`,
     /// `trusted_ca` and `external_account` are not inherited.
     ///
     /// Default: from Defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub acme: Option<Box<AcmeSpec>>,
     /// `optional` also serves plaintext on the same port. It works only for protocols in which the
     /// client sends first.

@@ -30,11 +30,9 @@ const KEY_ID_BYTES_MAX: usize = 1024;
 pub enum IssuerKind {
     /// An ACME CA: Let's Encrypt, unless `acme` names another. Using it accepts the CA's terms of
     /// service. It certifies exact DNS names, and with `acme.dns` also `*.x`.
-    #[schemars(extend("x-since" = "0.2"))]
     Auto,
     /// A private root that the mesh keeps, which clients must be given. It also certifies `*.x`
     /// and IP addresses.
-    #[schemars(extend("x-since" = "0.2"))]
     Internal,
 }
 
@@ -72,14 +70,12 @@ pub struct AcmeSpec {
     ///
     /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub dns: Option<AcmeDnsSpec>,
     /// One of the certificate profiles in the CA's directory, such as `shortlived`. A change applies
     /// from each certificate's next order.
     ///
     /// Default: the CA chooses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub profile: Option<String>,
 }
 

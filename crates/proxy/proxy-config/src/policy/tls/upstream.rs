@@ -47,7 +47,6 @@ pub struct ClusterTlsSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-since" = "0.2"))]
     pub pinned_sha256: Vec<Fingerprint>,
     /// The client certificate to present: a Secret or a pair of files.
     ///

@@ -1,9 +1,8 @@
 //! Named ports: their instances, routes and rules, and which namespaces may route to them.
 
-use model::Version;
 use proxy_config::authorization::{Call, CallRequest};
-use proxy_config::compiled::{Caller, Edition, InstanceDetails};
-use proxy_config::{Registration, newer_than, parse_documents, parse_value, validate_config};
+use proxy_config::compiled::{Caller, InstanceDetails};
+use proxy_config::{Registration, parse_documents, parse_value, validate_config};
 
 use super::{API, documents, errors, next, routed_by};
 use crate::{BASE, compiled, with};
@@ -165,46 +164,22 @@ fn rules_name_ports_and_http_conditions_fail_closed_on_tcp() {
 }
 
 #[test]
-fn only_the_new_forms_need_version_0_3() {
-    for (kind, value, is_new) in [
-        ("Service", r#"{"ports":[80],"probe":{"tcp":true}}"#, false),
-        ("Service", r#"{"ports":[80,{"name":"a","port":1}]}"#, true),
-        ("Service", r#"{"probe":{"tcp":false}}"#, true),
-        ("Service", r#"{"egress":[]}"#, true),
-        ("Service", r#"{"edge_namespaces":[]}"#, true),
-        ("Service", r#"{"keys":true}"#, true),
-        ("Authorization", r#"{"deny":[{"ports":[1]}]}"#, true),
-        ("Listener", r#"{"to":{"service":1,"port":2}}"#, false),
-        ("Listener", r#"{"to":{"service":"a","port":2}}"#, true),
-        ("Listener", r#"{"to":[{"service":"a","port":"b"}]}"#, true),
-    ] {
-        let key = format!("/skein/config/default/{kind}/x");
-        let errors = newer_than(Version { major: 0, minor: 2 }, &key, value.as_bytes());
-        assert_eq!(!errors.is_empty(), is_new, "{value}");
-    }
-}
-
-#[test]
 fn an_edge_route_from_another_namespace_needs_consent() {
     let route = host("h, namespace: other", "x.test", "{service: default/api}");
     let rule = policy("allow: [{from: [edge]}]");
     let listing = |list: &str| format!("{{kind: Service, name: api, edge_namespaces: [{list}]}}");
     let cases: [(&[&str], &str, _); 5] = [
-        (&[API], &route, [true, true]),
-        (&[API, &rule], &route, [true, false]),
-        (&[API, &route], &rule, [true, false]),
-        (&[&listing("other"), &rule], &route, [true, true]),
-        (&[API, &route], &listing(""), [false, false]),
+        (&[API], &route, true),
+        (&[API, &rule], &route, false),
+        (&[API, &route], &rule, false),
+        (&[&listing("other"), &rule], &route, true),
+        (&[API, &route], &listing(""), false),
     ];
     for (existing, change, expected) in cases {
         let before = validate_config(&documents(existing)).unwrap();
         let after = before.next(&with(before.resources(), change)).unwrap();
-        let admits = |edition| after.foreign_edge_routes_since(&before, edition).is_empty();
-        assert_eq!(
-            [Edition::V0_2, Edition::V0_3].map(admits),
-            expected,
-            "{change}"
-        );
+        let errors = after.foreign_edge_routes_since(&before);
+        assert_eq!(errors.is_empty(), expected, "{change}");
     }
 }
 

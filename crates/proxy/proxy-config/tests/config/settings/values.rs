@@ -75,26 +75,6 @@ fn a_secret_cannot_break_the_settings_that_use_it() {
     }
 }
 
-#[test]
-fn the_new_forms_need_version_0_4() {
-    let many = String::from_iter((0..257).map(|it| format!("\n  K{it}: a")));
-    for (text, count) in [
-        (settings("env: {A: '${a.b}'}\nfiles: {a.b: c}"), 0),
-        (settings("env: {discovery.type: a}"), 1),
-        (settings("env_from: [{secret: db}]"), 1),
-        (
-            settings("overrides: [{nodes: [a], files: {a: {template: b}}}]"),
-            1,
-        ),
-        (format!("kind: Secret\nname: a\nvalues:{many}"), 1),
-    ] {
-        let resource = parse_documents("in", &text).unwrap().remove(0);
-        let mesh = Version { major: 0, minor: 3 };
-        let errors = newer_than(mesh, &resource.key(), &resource.canonical_json());
-        assert_eq!(errors.len(), count, "{text}");
-    }
-}
-
 proptest! {
     #[test]
     fn text_without_a_dot_stays_around_a_reference(text in "[$a{}|/é]{0,12}") {

@@ -24,22 +24,15 @@ fn claim(namespace: &str, address: SocketAddr) -> AddressClaim {
     }
 }
 
-fn latest() -> LocalDialer {
-    let local = LocalDialer::default();
-    local.edit(|it| it.edition = Edition::V0_3);
-    local
-}
-
 #[tokio::test]
-async fn the_edition_keeps_calls_from_looking_like_localhost() {
+async fn calls_to_instances_do_not_look_like_localhost() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    for (local, cluster, source) in [
-        (LocalDialer::default(), "shop/local:db", "127.0.0.1"),
-        (latest(), "shop/local:db", "127.0.0.6"),
-        (latest(), "shop/local:db:admin", "127.0.0.6"),
-        (latest(), "shop/db", "127.0.0.1"),
+    for (cluster, source) in [
+        ("shop/local:db", "127.0.0.6"),
+        ("shop/local:db:admin", "127.0.0.6"),
+        ("shop/db", "127.0.0.1"),
     ] {
-        let dialer = local.for_cluster(cluster);
+        let dialer = LocalDialer::default().for_cluster(cluster);
         let _stream = dialer
             .connect(listener.local_addr().unwrap(), None)
             .await
@@ -90,7 +83,7 @@ async fn only_its_service_reaches_an_isolated_instance() {
 
 #[test]
 fn another_namespace_is_denied_by_any_spelling() {
-    let (local, address) = (latest(), "127.0.0.1:5432".parse().unwrap());
+    let (local, address) = (LocalDialer::default(), "127.0.0.1:5432".parse().unwrap());
     let is_denied = |cluster: &str, address: &str| {
         local
             .for_cluster(cluster)
@@ -114,8 +107,6 @@ fn another_namespace_is_denied_by_any_spelling() {
         ..claim("shop", address)
     });
     assert!(is_denied("blog/x", "127.0.0.2:5432"));
-    local.edit(|it| it.edition = Edition::V0_2);
-    assert!(!is_denied("blog/x", "127.0.0.1:5432"));
 }
 
 #[tokio::test]
@@ -124,7 +115,7 @@ async fn a_unix_socket_is_recognized_by_its_file() {
     let path = |name: &str| format!("{}/{name}", directory.path().display());
     let _listeners = ["db", "other"].map(|name| UnixListener::bind(path(name)).unwrap());
     std::os::unix::fs::symlink(path("db"), path("alias")).unwrap();
-    let (local, address) = (latest(), "[100::1]:1".parse().unwrap());
+    let (local, address) = (LocalDialer::default(), "[100::1]:1".parse().unwrap());
     let _guard = local.claim(AddressClaim {
         socket: Some(path("db").into()),
         ..claim("shop", address)
@@ -138,7 +129,7 @@ async fn a_unix_socket_is_recognized_by_its_file() {
 #[tokio::test]
 async fn a_port_that_another_user_has_bound_is_not_dialled() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (local, address) = (latest(), listener.local_addr().unwrap());
+    let (local, address) = (LocalDialer::default(), listener.local_addr().unwrap());
     let dialer = local.for_cluster("shop/local:db");
     for (uid, is_dialled) in [(1000, true), (1001, false)] {
         let _guard = local.claim(AddressClaim {

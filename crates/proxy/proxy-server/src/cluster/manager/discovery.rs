@@ -6,9 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proxy_config::compiled::{
-    Cluster, DiscoveryTarget, Edition, Endpoint, EndpointLookup, ResourceName,
-};
+use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, EndpointLookup, ResourceName};
 
 /// The discovered endpoints, and the clusters that use them.
 #[derive(Debug, Default)]
@@ -50,9 +48,9 @@ impl Discovery {
     }
 
     /// The configured cluster with its discovered endpoints added.
-    pub(crate) fn merge(&self, cluster: &Arc<Cluster>, edition: Edition) -> Arc<Cluster> {
+    pub(crate) fn merge(&self, cluster: &Arc<Cluster>) -> Arc<Cluster> {
         let mut merged = cluster.with_discovered(|origin| self.endpoints.get(origin));
-        if !merged.endpoints.is_empty() && cluster.stays_in_zone(edition) {
+        if !merged.endpoints.is_empty() && cluster.stays_in_zone() {
             Arc::make_mut(&mut merged).overprovisioning_factor = Cluster::WITHOUT_PARTIAL_SPILLOVER;
         }
         merged

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use http::{HeaderName, Method, Version};
 use http_head::{Field, HeaderList};
-use proxy_config::compiled::{Edition, EscapedSlashes, ResourceName, Route};
+use proxy_config::compiled::{EscapedSlashes, ResourceName, Route};
 use proxy_config::{Conditions, RequestPath, RequestView, is_lookalike_of, normalize_host};
 use proxy_filters::{BodyChunk, Claims, FilterLog, InvalidEdit, Request, RequestEdit};
 use tls::{Negotiated, PeerIdentity};
@@ -119,13 +119,6 @@ impl Request for RequestContext<'_> {
         &self.head.headers
     }
 
-    fn unlisted_peer(&self) -> Option<&str> {
-        self.head
-            .origin
-            .lacks_peer()
-            .then_some(self.connection.peer_ip.as_str())
-    }
-
     fn headers_mut(&mut self) -> &mut HeaderList {
         self.head.headers_mut()
     }
@@ -211,10 +204,6 @@ impl Request for RequestContext<'_> {
 
     fn claims(&self) -> Option<&Rc<Claims>> {
         self.data().claims.as_ref()
-    }
-
-    fn edition(&self) -> Edition {
-        self.routing.config.edition()
     }
 
     fn set_claims(&mut self, claims: Rc<Claims>) {

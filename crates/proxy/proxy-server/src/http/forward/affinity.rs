@@ -196,7 +196,7 @@ pub(crate) fn check_client_identity(bytes: &[u8]) {
             proxies: None,
             hops,
             removes_untrusted: true,
-            appends_before_routing: true,
+            appends_peer: true,
         };
         let lists = headers.get_all(Token::XForwardedFor);
         policy.client(lists.map(Value::as_bytes))

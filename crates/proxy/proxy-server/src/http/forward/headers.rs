@@ -9,7 +9,7 @@ use proxy_trace::Trace;
 
 use super::caller_headers::CallerHeaders;
 use super::upgrade::UpgradeHandshake;
-use crate::http::request::forwarded::{X_FORWARDED_CLIENT_CERT, forwarded_for};
+use crate::http::request::forwarded::X_FORWARDED_CLIENT_CERT;
 use crate::http::request::hops::Hops;
 use crate::http::request::target::Target;
 use crate::protocol::fields::FieldSink;
@@ -43,7 +43,6 @@ pub(super) struct OutgoingHead<'a> {
     /// The client's target, if the route rewrites its path.
     pub(super) original_target: Option<&'a Target<'a>>,
     pub(super) framing: Framing,
-    pub(super) peer_ip: &'a str,
     /// The element to add to `X-Forwarded-Client-Cert`.
     pub(super) xfcc_element: Option<&'a str>,
     /// Set on the way from the service port to an instance.
@@ -112,8 +111,6 @@ impl OutgoingHead<'_> {
     /// trailers.
     fn add_fields(&self, out: &mut impl FieldSink, drops_websocket_key: bool) -> bool {
         let (headers, named) = (&self.head.headers, named_by_connection(&self.head.headers));
-        // At the service port the peer is the caller's node, which is not another hop.
-        let adds_peer = self.head.origin.lacks_peer() && self.caller.is_none();
         let is_replaced = |name: &str| {
             (self.caller.is_some() && resembles_identity(name))
                 || self.trace.is_some_and(|trace| trace.replaces(name))
@@ -121,7 +118,6 @@ impl OutgoingHead<'_> {
         let omitted = NOT_FORWARDED
             .with_if(!self.forwards_expect, Token::Expect)
             .with_if(drops_websocket_key, Token::SecWebsocketKey)
-            .with_if(adds_peer, Token::XForwardedFor)
             .with_if(self.original_target.is_some(), Token::XEnvoyOriginalPath);
         let omits_others = self.caller.is_some() || self.trace.is_some() || !named.is_empty();
         out.forward(headers, |field| match field.token() {
@@ -134,9 +130,6 @@ impl OutgoingHead<'_> {
         });
         if let Some(caller) = self.caller {
             caller.add_to(out);
-        }
-        if adds_peer {
-            out.add(Token::XForwardedFor, &forwarded_for(headers, self.peer_ip));
         }
         out.add(Token::XRequestId, self.request_id.as_bytes());
         if let Some(hops) = self.hops {

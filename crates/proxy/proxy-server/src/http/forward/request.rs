@@ -184,7 +184,6 @@ impl<'a> UpstreamRequest<'a> {
             target: self.target,
             original_target: is_rewritten.then_some(context.target),
             framing: context.framing,
-            peer_ip: &connection.peer_ip,
             xfcc_element: certificate.map(|certificate| &*certificate.xfcc_element),
             caller: self.instance.map(|instance| instance.caller),
             request_id: &context.request_id,

@@ -111,7 +111,7 @@ impl<'a> RequestContext<'a> {
             || (route.filters.grpc_web(&request.listener.filters).is_some()
                 && is_grpc_web_call(&request.head.method, &request.head.headers));
         if is_grpc {
-            deadlines.apply_grpc_timeout(request.head, route, request.routing.config.edition());
+            deadlines.apply_grpc_timeout(request.head, route);
         }
         Self {
             connection: request.connection,

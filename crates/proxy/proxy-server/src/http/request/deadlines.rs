@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use proxy_config::compiled::{ClientTimeouts, Edition, Route};
+use proxy_config::compiled::{ClientTimeouts, Route};
 use tokio::time::Instant;
 
 use super::upload_state::UploadState;
@@ -117,15 +117,10 @@ impl<'a> Deadlines<'a> {
     }
 
     /// Applies a gRPC call's `grpc-timeout`, which replaces the route's timeout and is capped by
-    /// it. From edition v0.5 on, the built-in timeouts do not limit the wait for the response: a
-    /// watch may send its head with its first event.
-    pub(super) fn apply_grpc_timeout(
-        &mut self,
-        head: &RequestHead,
-        route: &Route,
-        edition: Edition,
-    ) {
-        if edition >= Edition::V0_5 && self.route_timeout_ends_at_head {
+    /// it. The built-in timeouts do not limit the wait for the response: a watch may send its
+    /// head with its first event.
+    pub(super) fn apply_grpc_timeout(&mut self, head: &RequestHead, route: &Route) {
+        if self.route_timeout_ends_at_head {
             (self.route_timeout, self.waits_for_caller) = (None, self.spares_quiet_streams);
         }
         let Some(requested) = grpc::timeout(&head.headers) else {

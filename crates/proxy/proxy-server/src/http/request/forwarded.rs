@@ -46,7 +46,7 @@ impl ClientCertPolicy {
 
 /// The elements of `X-Forwarded-For` in `headers`, and then `peer_ip`.
 #[inline(always)]
-pub(crate) fn forwarded_for<'a>(headers: &HeaderList, peer_ip: &'a str) -> Cow<'a, [u8]> {
+pub(super) fn forwarded_for<'a>(headers: &HeaderList, peer_ip: &'a str) -> Cow<'a, [u8]> {
     if !headers.contains_key(Token::XForwardedFor) {
         return peer_ip.as_bytes().into();
     }

@@ -47,10 +47,9 @@ impl<'a> CowHead<'a> {
         self.copy_mut().method = method;
     }
 
-    /// Keeps the peer out of `X-Forwarded-For`, whether or not it has been appended yet.
+    /// Removes the peer from `X-Forwarded-For`, if it has been appended.
     pub(crate) fn omit_peer(&mut self, peer_ip: &str) {
         let head = self.copy_mut();
-        head.origin.omits_peer = true;
         let was_listed = std::mem::take(&mut head.origin.lists_peer);
         let list = head
             .headers

@@ -25,14 +25,13 @@ pub(crate) fn identify_client(
     let Protocol::Http(listener) = &active.config.protocol else {
         return;
     };
-    let policy = (listener.clients).forwarding(&config.defaults, config.edition());
+    let policy = (listener.clients).forwarding(&config.defaults);
     let peer = connection.addresses.client.ip().to_canonical();
     let (headers, is_trusted) = (&mut head.headers, policy.trusts(peer));
     let named = || policy.client(headers.get_all(Token::XForwardedFor).map(Value::as_bytes));
     head.origin = Origin {
         client: Some(is_trusted.then(named).flatten().unwrap_or(peer)),
         lists_peer: false,
-        omits_peer: listener.clients.is_transparent(),
     };
 
     let certificate = ClientCertPolicy::new(&active.config, connection.certificate.is_some());
@@ -58,7 +57,7 @@ pub(crate) fn identify_client(
         remove_named_fields(headers);
     }
 
-    if policy.appends_before_routing {
+    if policy.appends_peer {
         append_peer(head, &connection.peer_ip);
     }
     let keeps_scheme = is_trusted || listener.clients.is_transparent();

@@ -142,7 +142,7 @@ fn request(context: &RequestContext<'_>, status: u16) -> Request {
         .next()
         .filter(|it| it.starts_with('/'));
     let path = spelled.unwrap_or_else(|| target.path.full());
-    let forwarding = (context.listener.clients).forwarding(&config.defaults, config.edition());
+    let forwarding = (context.listener.clients).forwarding(&config.defaults);
     let is_timed = context.upstream.is_some() && !context.was_delayed;
     let completed = context.upload.completed.get().filter(|_| is_timed);
     let notes = context.filter_data.as_ref().map(|data| {

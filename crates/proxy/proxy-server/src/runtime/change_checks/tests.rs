@@ -18,7 +18,6 @@ use crate::net::io::Stream;
 use crate::runtime::options::ProxyOptions;
 
 const WEB: &str = "{kind: Listener, name: web, bind: ':80', protocol: http}";
-const V0_4: &str = "{kind: Defaults, edition: v0.4}";
 const TCP: &str = "{kind: Listener, name: db, bind: ':81', protocol: tcp, to: a}";
 
 #[derive(Debug)]
@@ -433,22 +432,17 @@ async fn a_probe_must_keep_excluded_endpoints_out() {
     let [pair, open_pair] = [true, false].map(|it| probed(&all[..2], "master", it));
     let (single, unprobed) = (probed(&all[..1], "master", true), cluster("a", &all, ""));
     let reworded = probed(&all, "role:slave", false);
-    let base = [V0_4, TCP, &primary];
+    let base = [TCP, &primary];
     assert_cases(&[
         (&base, &[&open], Err("panic mode starts")),
         (&base, &[&replicas], Err("was excluded")),
         (&base, &[&any], Err("was excluded")),
         (&base, &[&unprobed], Err("was excluded")),
-        (
-            &[V0_4, TCP, &pair],
-            &[&open_pair],
-            Err("without `fail_closed`"),
-        ),
-        (&[V0_4, TCP, &broken], &[&open_any], Ok("accept")),
-        (&[V0_4, TCP, &single], &[&open_any], Ok("accept")),
-        (&[V0_4, TCP, &unprobed], &[&open_replicas], Ok("accept")),
-        (&[V0_4, TCP, &open_replicas], &[&reworded], Ok("accept")),
-        (&[TCP, &primary], &[&open], Ok("panic mode starts")),
+        (&[TCP, &pair], &[&open_pair], Err("without `fail_closed`")),
+        (&[TCP, &broken], &[&open_any], Ok("accept")),
+        (&[TCP, &single], &[&open_any], Ok("accept")),
+        (&[TCP, &unprobed], &[&open_replicas], Ok("accept")),
+        (&[TCP, &open_replicas], &[&reworded], Ok("accept")),
     ])
     .await;
 }
@@ -505,8 +499,8 @@ async fn a_changed_client_secret_is_tried() {
     let down = login(down);
     let [standard, keycloak, okta, code_first, busy, down] =
         [&standard, &keycloak, &okta, &code_first, &busy, &down]
-            .map(|it| [V0_4, WEB, it.as_str(), &right]);
-    let expired = [V0_4, WEB, standard[2], &revoked];
+            .map(|it| [WEB, it.as_str(), &right]);
+    let expired = [WEB, standard[1], &revoked];
     assert_cases(&[
         (&standard, &[&wrong], Err("invalid_client")),
         (&keycloak, &[&wrong], Err("unauthorized_client")),
@@ -516,8 +510,7 @@ async fn a_changed_client_secret_is_tried() {
         (&code_first, &[&wrong], Ok("does not show whether")),
         (&busy, &[&wrong], Ok("not verified")),
         (&down, &[&wrong], Ok("before the change too")),
-        (&standard, &[down[2]], Err("discovery")),
-        (&standard[1..], &[&wrong], Ok("invalid_client")),
+        (&standard, &[down[1]], Err("discovery")),
     ])
     .await;
 }
@@ -536,15 +529,15 @@ async fn changed_key_servers_authorization_services_and_collectors_are_tried() {
         ))
     });
     let collector = responding(|_, _| "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n".into());
-    let [traced, lost] = [collector, down]
-        .map(|it| format!("{{kind: Defaults, edition: v0.4, tracing: {{otlp: 'http://{it}'}}}}"));
+    let [traced, lost] =
+        [collector, down].map(|it| format!("{{kind: Defaults, tracing: {{otlp: 'http://{it}'}}}}"));
     assert_cases(&[
-        (&[V0_4, WEB, &keys], &[&typo], Err("404")),
-        (&[V0_4, WEB, &typo], &[&keys], Ok("1 provider responds")),
-        (&[V0_4, WEB, &live], &[&dead], Err("the provider of")),
-        (&[V0_4, WEB, &dead], &[&live], Ok("1 provider responds")),
+        (&[WEB, &keys], &[&typo], Err("404")),
+        (&[WEB, &typo], &[&keys], Ok("1 provider responds")),
+        (&[WEB, &live], &[&dead], Err("the provider of")),
+        (&[WEB, &dead], &[&live], Ok("1 provider responds")),
         (&[&traced], &[&lost], Err("the trace collector")),
-        (&[V0_4], &[&lost], Ok("not verified")),
+        (&[WEB], &[&lost], Ok("not verified")),
     ])
     .await;
 }

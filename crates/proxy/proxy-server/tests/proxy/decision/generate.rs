@@ -5,7 +5,7 @@ use rand::rngs::SmallRng;
 
 /// The host of most requests. CONNECT needs the port.
 pub(super) const HOST: &str = "a.test:81";
-/// The listener rejects this host if there is a Service, and the edition is recent.
+/// The listener rejects this host if there is a Service.
 pub(super) const SERVICE_HOST: &str = "api.skein:81";
 /// The listener's certificate has these names. The first is that of [`HOST`].
 pub(super) const SERVER_NAMES: [&str; 2] = ["a.test", "b.test"];
@@ -151,7 +151,6 @@ impl Route {
 pub(super) struct Site {
     pub(super) routes: Vec<Route>,
     escaped_slashes: &'static str,
-    edition: &'static str,
     listener_filter: &'static str,
     sni_domains: &'static str,
     service: &'static str,
@@ -165,7 +164,6 @@ impl Site {
         Self {
             routes: (0..count).map(|_| Route::generate(rng)).collect(),
             escaped_slashes: pick(rng, &["keep", "decode", "refuse"]),
-            edition: pick(rng, &["v0.2", "v0.4"]),
             listener_filter: sometimes(rng, &[DENY_ALL, CORS, CORS]),
             sni_domains: pick(rng, &["", "a.test", "b.test", "b.test, '*'"]),
             service: pick(rng, &["", "{kind: Service, name: api}\n---\n"]),
@@ -205,7 +203,6 @@ impl Site {
 
     fn document(&self, routes: &[String], expect: &str) -> String {
         let Self {
-            edition,
             escaped_slashes,
             listener_filter,
             sni_domains,
@@ -213,7 +210,7 @@ impl Site {
             ..
         } = self;
         format!(
-            "{{kind: Defaults, edition: {edition}}}\n---\n{service}\
+            "{service}\
              {{LISTENER, filters: [{listener_filter}], sni_domains: [{sni_domains}]}}\n---\n\
              {{kind: VirtualHost, name: site, domains: ['*'], escaped_slashes: {escaped_slashes},\n \
              routes: [\n  {}],\n expect: [{expect}]}}",

@@ -3,17 +3,10 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
+use mesh_report::report::Effect;
+
 use super::Site;
 use crate::harness::compiled;
-
-/// Switches to edition v0.4, and adds `resources`.
-async fn upgrade(site: &Site, resources: &str) {
-    let config = site.config.replace("Defaults,", "Defaults, edition: v0.4,");
-    site.proxy
-        .server
-        .apply(compiled(&(config + resources)))
-        .await;
-}
 
 #[tokio::test]
 async fn only_the_candidates_are_tried_and_in_their_order() {
@@ -64,7 +57,6 @@ async fn a_default_type_can_replace_the_built_in_ones() {
          {files: {root: ~/www, default_type: a/b}}",
     )
     .await;
-    upgrade(&site, "").await;
     for (name, kind) in [
         ("up/a.html", "application/octet-stream"),
         ("a.html", "text/html"),
@@ -91,7 +83,6 @@ async fn links_stay_within_the_allowed_directories_and_reach_no_key() {
         symlink(site.path(to), site.path("public").join(link)).unwrap();
     }
     fs::hard_link(site.path("shared/key"), site.path("public/hard")).unwrap();
-    site.expect("/up/a", "404").await;
     let cluster = |(name, key): (&str, &str)| {
         let key = site.path(key).display().to_string();
         format!(
@@ -100,16 +91,45 @@ async fn links_stay_within_the_allowed_directories_and_reach_no_key() {
             site._backend.address
         )
     };
-    upgrade(
-        &site,
-        &[("a", "shared/key"), ("b", "public/page")]
-            .map(cluster)
-            .concat(),
-    )
-    .await;
+    let clusters = [("a", "shared/key"), ("b", "public/page")].map(cluster);
+    let config = site.config.clone() + &clusters.concat();
+    site.proxy.server.apply(compiled(&config)).await;
     site.expect("/up/a", "shared/a").await;
     site.expect("/page", "public/page").await;
     site.expect("/up/key /hard /state/a /out/a", "404").await;
+}
+
+#[tokio::test]
+async fn links_can_be_confined_to_the_root() {
+    let mut site = Site::start(
+        "{match: {path: /down}, respond: {status: 503},
+          error_pages: [{statuses: [503], file: {root: ~/www/public, path: /up/a}}]},
+         {files: {root: ~/www/public}}",
+    )
+    .await;
+    site.create("public/page shared/a");
+    symlink(site.path("shared"), site.path("public/up")).unwrap();
+    symlink(site.path("public/page"), site.path("public/inside")).unwrap();
+    let open = site.config.clone();
+    let confined = open.replace("Defaults,", "Defaults, links_leave_root: false,");
+    site.expect("/up/a", "shared/a").await;
+    let impact = site
+        .proxy
+        .server
+        .impact(compiled(&open), compiled(&confined));
+    let rows = impact.await.rows;
+    assert!(
+        rows.iter().any(|row| row.effect == Effect::Fails),
+        "{rows:#?}"
+    );
+
+    for (config, expected) in [(&confined, "404"), (&open, "shared/a"), (&confined, "404")] {
+        site.proxy.apply(config).await;
+        site.expect("/up/a", expected).await;
+        site.expect("/inside", "public/page").await;
+        let page = site.proxy.get("/down").await;
+        assert_eq!(page.text() == "shared/a", config == &open);
+    }
 }
 
 #[tokio::test]

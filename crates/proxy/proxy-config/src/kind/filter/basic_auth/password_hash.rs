@@ -8,7 +8,6 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::alphabet::BCRYPT;
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD, STANDARD};
-use model::Version;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -38,16 +37,6 @@ pub enum PasswordHash {
     Md5Crypt(Box<str>),
     /// A SHA-crypt hash in its text form: `$5$` or `$6$`.
     ShaCrypt(Box<str>),
-}
-
-impl PasswordHash {
-    /// The first version that reads this format.
-    pub(crate) fn since(&self) -> Version {
-        match self {
-            Self::Bcrypt(_) | Self::Sha1(_) => Version { major: 0, minor: 2 },
-            Self::Md5Crypt(_) | Self::ShaCrypt(_) => Version { major: 0, minor: 3 },
-        }
-    }
 }
 
 impl FromStr for PasswordHash {

@@ -9,7 +9,6 @@ use crate::kind::filter::jwt::{KeySet, find_claim};
 use crate::kind::resource::Resource;
 use crate::pipeline::compile::validate_config;
 use crate::pipeline::parse::{parse_documents, parse_value};
-use crate::pipeline::since::newer_than;
 
 const SHA1: &str = "{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=";
 const BCRYPT: &str = "$2y$10$......................0123456789012345678901234567892";
@@ -156,27 +155,6 @@ fn a_set_without_a_usable_key_names_the_reasons() {
     let error = KeySet::from_fetched(fetched.as_bytes()).unwrap_err().0;
     assert!(error.contains(r"keys[0] (kid `a\n`)"), "{error}");
     assert!(error.ends_with("its `key_ops`; and 2 more"), "{error}");
-}
-
-#[test]
-fn crypt_hashes_need_version_0_3() {
-    let (md5, sha) = (format!("$apr1$a${:.<22}", ""), format!("$5$a${:.<43}", ""));
-    for (hash, expected) in [(SHA1, 0), (BCRYPT, 0), (&*md5, 1), (&*sha, 1)] {
-        let filters = format!("filters: [{{ basic_auth: {{ users: 'ann:{hash}' }} }}]");
-        for fields in [
-            format!("kind: Listener, bind: ':80', protocol: http, {filters}"),
-            format!("kind: VirtualHost, domains: [a], routes: [{{ to: a }}], {filters}"),
-            format!("kind: VirtualHost, domains: [a], routes: [{{ to: a, {filters} }}]"),
-        ] {
-            let resource = &parse_documents("in", &format!("{{ name: a, {fields} }}")).unwrap()[0];
-            let errors = newer_than(
-                "0.2".parse().unwrap(),
-                &resource.id().key(),
-                &resource.canonical_json(),
-            );
-            assert_eq!(errors.len(), expected, "{fields}: {errors:?}");
-        }
-    }
 }
 
 #[test]

@@ -24,7 +24,6 @@ pub struct SignInSpec {
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.4"))]
     pub follow_location: bool,
     /// The query parameter that gets the page to return to: the request's URL, or only its path and
     /// query if `url` is a path.
@@ -36,7 +35,6 @@ pub struct SignInSpec {
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.5"))]
     pub absolute_return: bool,
 }
 

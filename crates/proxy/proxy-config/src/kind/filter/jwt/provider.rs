@@ -99,7 +99,6 @@ pub struct JwksSpec {
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub discover: bool,
     /// The keys themselves.
     ///
@@ -110,7 +109,6 @@ pub struct JwksSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-since" = "0.3"))]
     pub pem: Option<PublicKeyPem>,
     /// Up to 8 shared secrets for HS256, HS384 and HS512, each of at least 32 bytes.
     ///
@@ -120,7 +118,6 @@ pub struct JwksSpec {
         deserialize_with = "one_or_more",
         skip_serializing_if = "Vec::is_empty"
     )]
-    #[schemars(extend("x-since" = "0.3"))]
     pub hmac: Vec<SecretValueRef>,
     /// The CAs that verify an `https` URL.
     ///

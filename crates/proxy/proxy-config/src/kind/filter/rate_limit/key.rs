@@ -43,7 +43,6 @@ enum RateLimitAttribute {
     Route,
     /// The user that an earlier filter authenticated: the name of an API key, a user of `basic_auth`,
     /// or the subject of a token or session. A request without one counts by `client_ip`.
-    #[schemars(extend("x-since" = "0.3"))]
     User,
 }
 

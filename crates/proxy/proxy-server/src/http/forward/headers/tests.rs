@@ -31,7 +31,6 @@ fn request(method: Method, fields: &[(&'static str, &str)], framing: Framing) ->
         target: &target,
         original_target: None,
         framing,
-        peer_ip: "1.2.3.4",
         xfcc_element: None,
         caller: None,
         request_id: "id",
@@ -54,7 +53,7 @@ fn request_keeps_its_fields_and_gets_the_proxy_fields() {
     );
     assert_eq!(
         written,
-        "GET /p?q HTTP/1.1\r\nhost: h:8\r\na: 1\r\na: 2\r\nx-forwarded-for: 1.2.3.4\r\n\
+        "GET /p?q HTTP/1.1\r\nhost: h:8\r\na: 1\r\na: 2\r\n\
          x-request-id: id\r\n\r\n"
     );
 }
@@ -80,21 +79,16 @@ fn hop_by_hop_fields_are_removed() {
     let written = request(Method::POST, &fields, Framing::Chunked);
     assert_eq!(
         written,
-        "POST /p?q HTTP/1.1\r\nhost: h:8\r\nstays: 1\r\nx-forwarded-for: 1.2.3.4\r\n\
+        "POST /p?q HTTP/1.1\r\nhost: h:8\r\nstays: 1\r\n\
          x-request-id: id\r\ntransfer-encoding: chunked\r\n\r\n"
     );
 }
 
 #[test]
-fn the_peer_is_appended_to_one_forwarded_for_field() {
-    let fields = [
-        ("x-forwarded-for", "9.9.9.9"),
-        ("x-forwarded-for", "8.8.8.8"),
-        ("te", "trailers"),
-    ];
+fn trailers_are_accepted_and_an_empty_post_has_a_length() {
+    let fields = [("te", "trailers")];
     let written = request(Method::POST, &fields, Framing::Empty);
     for expected in [
-        "x-forwarded-for: 9.9.9.9, 8.8.8.8, 1.2.3.4\r\n",
         "te: trailers\r\nconnection: te\r\n",
         "content-length: 0\r\n",
     ] {
