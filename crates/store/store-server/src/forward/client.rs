@@ -28,7 +28,7 @@ use crate::forward::sender::{ProposalSender, SendError};
 use crate::limits::FORWARD_RESPONSE_BYTES_MAX;
 use crate::request::context::ChangeContext;
 use crate::request::error::WriteError;
-use crate::request::response::{CommandResponse, WriteOutcome, is_importing};
+use crate::request::response::{BELOW_FLOOR, CommandResponse, WriteOutcome, is_importing};
 
 /// The metadata key for the caller's mesh id (16 hex digits), sent with every call between nodes.
 pub(crate) const MESH_KEY: &str = "skein-mesh-id";
@@ -273,8 +273,10 @@ pub(crate) fn outcome_from_reply(reply: pb::ProposeReply) -> Result<WriteOutcome
 
 fn write_error(failure: &pb::Failure) -> WriteError {
     let status = status_of(failure);
+    // Another leader would respond alike, and a retry would only replace the remedy with a timeout.
+    let is_final = is_importing(&status) || status.message().starts_with(BELOW_FLOOR);
     match failure.proposed() {
-        failure::Proposed::No if status.code() == Code::Unavailable && !is_importing(&status) => {
+        failure::Proposed::No if status.code() == Code::Unavailable && !is_final => {
             WriteError::NotLeader(leader_of(failure))
         }
         failure::Proposed::No => WriteError::Final(Proposed::No.mark(status)),

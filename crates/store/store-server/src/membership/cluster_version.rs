@@ -21,6 +21,7 @@ use tonic::{Code, Status};
 use crate::alarms;
 use crate::membership::autopilot::Liveness;
 use crate::request::error::WriteError;
+use crate::request::response::BELOW_FLOOR;
 
 /// How often the leader checks the members' versions.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -117,10 +118,7 @@ impl ClusterVersion {
         let (floor, mesh) = (Version::FLOOR, image.cluster_version());
         Status::new(
             code,
-            format!(
-                "skein: writes need cluster version {floor} or newer; the cluster version is \
-                 {mesh}: {remedy}"
-            ),
+            format!("{BELOW_FLOOR}{floor} or newer; the cluster version is {mesh}: {remedy}"),
         )
     }
 

@@ -247,6 +247,9 @@ pub(crate) fn is_importing(status: &Status) -> bool {
     status.message() == command_error(&CommandError::Importing).message()
 }
 
+/// The start of the error for a write below the floor of the cluster version.
+pub(crate) const BELOW_FLOOR: &str = "skein: writes need cluster version ";
+
 /// etcd's error for a denied call or an invalid change of users or roles.
 pub fn auth_error(error: AuthError) -> Status {
     match error {
