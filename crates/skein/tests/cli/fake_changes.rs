@@ -54,7 +54,7 @@ impl Proposals for ChangeService {
         &self,
         request: Request<pb::SubmitRequest>,
     ) -> Result<Response<pb::SubmitResponse>, Status> {
-        let change = request.map(|submitted| submitted.change.unwrap());
+        let change = request.map(|submitted| submitted.change.unwrap_or_default());
         Ok(Response::new(pb::SubmitResponse {
             change: Some(self.apply(change).await?.into_inner()),
             ..Default::default()

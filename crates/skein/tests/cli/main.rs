@@ -223,7 +223,11 @@ fn keys_and_values_are_arbitrary_bytes() {
 
 #[test]
 fn a_missing_key_or_resource_exits_with_4() {
-    let node = FakeNode::start(Script::default());
+    let nothing = v1::ApplyResponse {
+        changes: Vec::new(),
+        ..created(5)
+    };
+    let node = FakeNode::start_with_changes(Script::default(), ChangeScript::returning(nothing));
     for line in ["get a", "del a", "config get Cluster api"] {
         let result = run_against(&node, line);
         assert_eq!(
@@ -238,11 +242,6 @@ fn a_missing_key_or_resource_exits_with_4() {
             result.err
         );
     }
-    let nothing = v1::ApplyResponse {
-        changes: Vec::new(),
-        ..created(5)
-    };
-    node.script(|script| script.apply = Some(Ok(nothing)));
     let result = run_against(&node, "config delete Cluster api --namespace team");
     assert_eq!(result.code, 4, "{}", result.err);
     assert!(result.err.contains("Cluster/team/api"), "{}", result.err);

@@ -297,7 +297,7 @@ fn every_needed_port_is_dialed_and_the_work_of_each_node_is_bounded() {
         let count = |port| plan.values().flatten().filter(|it| it.port == port).count();
         let counts = [Port::Peer, Port::Client, Port::Service, Port::Gossip].map(count);
         let others = (size - 1).min(8);
-        assert_eq!(counts, [6, 3 * (size - 3).min(8), others, size * others]);
+        assert_eq!(counts, [6, 3 * others, others, size * others]);
         let servers = plan
             .iter()
             .filter(|(from, _)| ["0", "1", "2"].contains(&from.as_str()));

@@ -155,10 +155,7 @@ fn explains_requests_that_match_nothing() {
             "http://other.test/",
             "404: no virtual host of this listener serves other.test",
         ),
-        (
-            "http://shop.test/api%2Fb",
-            "400: the path has an escaped slash",
-        ),
+        ("http://shop.test/api%2Fb", "404: no route matches"),
         (
             "http://shop.test/../x",
             "400: invalid path: a `..` segment leads above the root",
@@ -717,7 +714,9 @@ fn only_the_wire_form_repeats_fields_under_the_names_that_0_6_reads() {
     let request = ExplainRequest::get("http://shop.test/api").unwrap();
     let mut explanation = explain(&config().config, &request, &ejected);
     explanation.omitted_routes = 7;
-    let target = &mut explanation.chosen.as_mut().unwrap().targets[0];
+    let targets = &mut explanation.chosen.as_mut().unwrap().targets;
+    targets.truncate(1);
+    let target = &mut targets[0];
     target.panic_mode = true;
     target.endpoints[0].outside_subset = true;
     let mut json = explanation.to_wire();

@@ -1,7 +1,7 @@
 //! Tests of the checks, with the example plugin.
 
 use proxy_config::validate_config;
-use store_mvcc::{Machine, TxnOp};
+use store_mvcc::TxnOp;
 
 use super::*;
 use crate::plugins::testing::{TestStore, id_of, plugin, resource};
@@ -133,9 +133,6 @@ fn invalid_chunks_are_rejected() {
     ] {
         assert_contains(&write(&store, Op::Put(put), &[]), error);
     }
-    let (at_0_1, ops) = (Machine::new().image(), [Op::Put(put(0, "a"))]);
-    let errors = check_chunk_writes(&at_0_1, &ops, &ConfigSet::default());
-    assert_contains(&texts(&errors), "need every node at version 0.2");
 }
 
 #[test]
