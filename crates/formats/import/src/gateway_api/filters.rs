@@ -47,7 +47,7 @@ impl Redirect {
     fn read(field: Field<'_>) -> Self {
         let mut fields = path_change(field);
         let code = number(field, "status_code").unwrap_or(302);
-        fields.extend(compact(json!({ "code": (code != 301).then_some(code) })));
+        fields.insert("code".into(), code.into());
         Self {
             scheme: text(field, "scheme").map(str::to_ascii_lowercase),
             host: text(field, "hostname").map(str::to_owned),

@@ -124,7 +124,7 @@ fn on_server(route: &Route, server: &Server<'_>) -> Route {
 
 fn https_redirect() -> Route {
     let mut route = Route::default();
-    route.set(json!({ "redirect": { "scheme": "https" } }));
+    route.set(json!({ "redirect": { "scheme": "https", "code": 301 } }));
     route
 }
 

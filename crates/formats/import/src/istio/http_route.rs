@@ -309,7 +309,7 @@ fn redirect(field: Field<'_>, matched: &Match<'_>) -> Option<Map> {
         "scheme": scheme,
         "host": text(field, "authority"),
         "path": text(field, "uri"),
-        "code": number(field, "redirect_code").filter(|code| !matches!(code, 0 | 301)),
+        "code": number(field, "redirect_code").filter(|code| *code != 0).unwrap_or(301),
     }));
     redirect.extend(
         text(field, "prefix_rewrite")

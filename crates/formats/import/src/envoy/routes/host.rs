@@ -197,7 +197,7 @@ fn tls_redirect<'a>(scope: &HostScope<'a, '_>) -> Vec<Route<'a>> {
     let conditions = Conditions::of(Condition::Header(plaintext));
     Route::generated(
         &conditions,
-        &json!({"redirect": {"scheme": "https"}}),
+        &json!({"redirect": {"scheme": "https", "code": 301}}),
         scope,
     )
 }

@@ -27,12 +27,12 @@ pub(super) fn redirect(action: Field<'_>, matched: &Matched, path: &Path) -> Res
         "host": text(action, "host_redirect"),
         "port": number(action, "port_redirect").filter(|port| *port != 0),
         "path": text(action, "path_redirect"),
+        "code": 301,
     });
     extend(&mut redirect, rewrite::path(action, matched, path)?);
     if let Some(name) = action.keyword_of("response_code") {
         let by_name = REDIRECT_CODES.iter().find(|(known, _)| *known == name);
         match by_name.or_else(|| REDIRECT_CODES.get(name.parse::<usize>().ok()?)) {
-            Some((_, 301)) => {}
             Some((_, code)) => redirect["code"] = json!(code),
             None => action.invalid("unknown `response_code`; use a name such as FOUND"),
         }

@@ -297,7 +297,7 @@ impl<'a> Request<'_, 'a> {
                 )
             }
         }
-        fields["code"] = json!((status != 301).then_some(status));
+        fields["code"] = json!(status);
         let fields = json!({"redirect": without_defaults(fields)});
         Some(Route::new(fields, path))
     }
