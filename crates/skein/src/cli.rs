@@ -241,9 +241,18 @@ pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
         Ok(parsed) => parsed,
         Err(error) => return usage::report(&error, arguments),
     };
+    let output = || Output::standard(usage::requested_format(arguments));
+    let token = match &command {
+        Command::Login(login) => Some(&login.token),
+        Command::OnNode(command) => command.token(),
+        _ => None,
+    };
+    if let Some(Err(error)) = token.map(|it| it.hide_argument(arguments)) {
+        return output().finish(Err(error));
+    }
     node::inherit_sockets(&command);
     if let Some(warning) = warning {
-        Output::standard(usage::requested_format(arguments)).note(&warning);
+        output().note(&warning);
     }
     command.run()
 }

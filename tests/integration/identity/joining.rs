@@ -239,3 +239,14 @@ fn a_server_cannot_join_with_the_address_of_another_one() {
     assert_fails(&node, 1, &format!("another machine at {copied}"));
     assert_eq!(listed(&mesh, &token)["used"], 0);
 }
+
+#[test]
+fn a_token_does_not_stay_in_the_process_list() {
+    let mut mesh = SecureMesh::start(1);
+    let token = mesh.token("agent", &[]);
+    let node = mesh.prepare(&["join", &token]);
+    let index = mesh.add(node);
+    let arguments = std::fs::read(format!("/proc/{}/cmdline", mesh.nodes[index].pid())).unwrap();
+    let arguments = String::from_utf8(arguments).unwrap();
+    assert!(arguments.contains("join") && !arguments.contains(&token));
+}

@@ -95,6 +95,32 @@ fn serves_the_working_directory_beside_another_site_and_publishes_no_keys() {
 }
 
 #[test]
+fn keys_tokens_and_snapshots_in_the_served_directory_are_not_published() {
+    let project = Project::new();
+    let _files = project.serve(".", 8080);
+    project.run("snapshot key create recovery.key").ok();
+    project.run("snapshot save nightly.skein").ok();
+    project.run("keygen -o gossip.key").ok();
+    let token = project.run("token create --role admin").ok().stdout;
+    let path = |name: &str| project.dir.path().join(name);
+    fs::write(path("notes.txt"), format!("skein login {token}")).unwrap();
+    fs::write(path("guide.txt"), "skein login skein1_…").unwrap();
+    for name in ["data-keys", "credentials/key.pem"] {
+        let copy = path(name.trim_start_matches("credentials/"));
+        fs::copy(path("skein-data").join(name), copy).unwrap();
+    }
+    let status = |name: &str| {
+        assert!(path(name).is_file(), "{name}");
+        let response = get(project.address(8080), "any", &format!("/{name}"));
+        response.unwrap().status
+    };
+    for name in "recovery.key nightly.skein gossip.key notes.txt data-keys key.pem".split(' ') {
+        assert_eq!(status(name), 404, "{name}");
+    }
+    assert_eq!(status("guide.txt"), 200);
+}
+
+#[test]
 fn a_later_run_replaces_only_its_own_unedited_resources() {
     let project = Project::new();
     let site = project.serve(&format!("https://{}", project.address(3000)), 8080);

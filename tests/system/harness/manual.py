@@ -1,5 +1,7 @@
 """Following a page of the manual."""
 
+import os
+import pty
 import re
 import signal
 import subprocess
@@ -44,7 +46,7 @@ def prompted(block: str) -> list[Command]:
 
 
 class Reader:
-    """Has a shell on each machine, and a further one for its node. Pastes the latest token for `skein1_…`."""
+    """Has a shell on each machine, and a further one for its node. Pastes the latest token where it is needed."""
 
     def __init__(self, machines: Iterable[Host]) -> None:
         self.shells = {machine.name: Terminal(machine) for machine in machines}
@@ -72,7 +74,12 @@ class Reader:
             check_equal(f"the exit code of {name} after Ctrl-C", process.stop(signal.SIGINT), 0)
 
     def _start_node(self, host: Host, command: str) -> None:
-        process = self.nodes[host.name] = host.start("node", "bash", "-c", f"exec {command}")
+        asks = "skein join" in command and "skein1_" not in command and "--token-file" not in command
+        keyboard, terminal = pty.openpty() if asks else (None, subprocess.DEVNULL)
+        process = self.nodes[host.name] = host.start("node", "bash", "-c", f"exec {command}", stdin=terminal)
+        if keyboard is not None:
+            until(f"{host.name} asks for the token", lambda: "Enter the token" in process.log())
+            os.write(keyboard, f"{self.token}\n".encode())
         until(f"{host.name} is ready", lambda: process.poll() is not None or Node(host).is_ready())
         check(process.poll() is None, f"{command} on {host.name} exited with {process.returncode}")
         if token := TOKEN.search(process.output()):

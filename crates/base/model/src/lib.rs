@@ -3,6 +3,7 @@
 
 mod address;
 mod certificates;
+pub mod credential;
 mod egress;
 mod ids;
 mod printable;

@@ -32,7 +32,7 @@ The login is stored as a context in ~/.config/skein, and becomes the current one
 and lasts until `skein logout` or `skein identity revoke`.")]
 pub struct Login {
     #[command(flatten)]
-    token: TokenSource,
+    pub token: TokenSource,
     /// Name of the context to create [env: SKEIN_CONTEXT] [default: default]
     #[arg(long, value_name = "NAME")]
     context: Option<ContextName>,

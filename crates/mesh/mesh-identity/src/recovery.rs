@@ -15,7 +15,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tls::hpke::{self, KEY_BYTES};
 use tls::sha256;
 
-const PRIVATE_PREFIX: &str = "skein_recovery1_";
+const PRIVATE_PREFIX: &str = model::credential::RECOVERY_KEY_PREFIX;
 const PUBLIC_PREFIX: &str = "skein_recovery_public1_";
 const CHECKSUM_BYTES: usize = 4;
 const ID_BYTES: usize = 8;

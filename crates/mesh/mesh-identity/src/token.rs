@@ -19,7 +19,7 @@ pub use self::plan::{FoundingPlan, PlannedToken, Provisioning};
 use crate::id::TokenId;
 use crate::key::Fingerprint;
 
-const PREFIX: &str = "skein1_";
+const PREFIX: &str = model::credential::TOKEN_PREFIX;
 /// One block of base32, which contains the length.
 const HEAD_CHARS: usize = 8;
 const CHECKSUM_BYTES: usize = 4;

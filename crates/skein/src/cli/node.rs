@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use clap::Arg;
 use cli_base::client::runner::{Remote, run_local};
+use cli_base::client::token_source::TokenSource;
 use cli_base::output::{Format, Output};
 use cli_demo::Demo;
 use cli_demo::upstream::Upstream;
@@ -56,6 +57,13 @@ pub(crate) enum Command {
 }
 
 impl Command {
+    pub(super) fn token(&self) -> Option<&TokenSource> {
+        match self {
+            Self::Join(command) => Some(&command.token),
+            _ => None,
+        }
+    }
+
     pub(super) fn run(self) -> ExitCode {
         match self {
             Self::Serve(command) => command.run(),

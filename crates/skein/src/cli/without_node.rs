@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use cli_base::client::runner::run_local;
+use cli_base::client::token_source::TokenSource;
 use cli_base::error::CommandError;
 use cli_base::output::Format;
 
@@ -16,6 +17,10 @@ pub(crate) enum Command {
 }
 
 impl Command {
+    pub(super) fn token(&self) -> Option<&TokenSource> {
+        None
+    }
+
     pub(super) fn run(self) -> ExitCode {
         let Self::Node(command) = self;
         command.run()

@@ -1,23 +1,28 @@
-//! Reads the token of `join` and `login` from an argument, a file or the environment.
+//! Reads the token of `join` and `login` from an argument, a file, the environment or a terminal.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use mesh_identity::Token;
 
 use crate::client::options::variable;
 use crate::error::CommandError;
+use crate::prompt::{self, Entries};
 
 /// What every token starts with.
-pub const PREFIX: &str = "skein1_";
+pub const PREFIX: &str = model::credential::TOKEN_PREFIX;
+const VARIABLE: &str = "SKEIN_TOKEN";
 /// Far above the length of any token.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 // Not a doc comment, because clap would show it in place of each command's summary.
 #[derive(Clone, clap::Args)]
 pub struct TokenSource {
-    /// The token from `skein init` or `skein token create`; other local users can see it here [env:
+    /// The token from `skein init` or `skein token create`; without one, a terminal asks [env:
     /// SKEIN_TOKEN]
     #[arg(value_name = "TOKEN")]
     token: Option<String>,
@@ -34,9 +39,34 @@ impl std::fmt::Debug for TokenSource {
 }
 
 impl TokenSource {
+    /// Every local user can read a process's `arguments`. If the token is among them, this replaces
+    /// the process with one that has it in its environment, which only the same user can read.
+    pub fn hide_argument(&self, arguments: &[OsString]) -> Result<(), CommandError> {
+        let (Some(token), [name, rest @ ..]) = (&self.token, arguments) else {
+            return Ok(());
+        };
+        // A word that is no token may also be the value of a flag. `read` reports it.
+        if parse(token).is_err() {
+            return Ok(());
+        }
+        let others = rest.iter().filter(|it| *it != token.as_str());
+        let error = match std::env::current_exe() {
+            Ok(program) => (Command::new(program).arg0(name).args(others))
+                .env(VARIABLE, token)
+                .exec(),
+            Err(error) => error,
+        };
+        Err(CommandError::failed(format!(
+            "failed to remove the token from the process list: {error}; use --token-file"
+        )))
+    }
+
     /// The token, if a valid one can be read without waiting for input.
     pub fn peek(&self) -> Option<Token> {
-        let may_block = self.token_file.as_ref().is_some_and(|file| !file.is_file());
+        let may_block = match &self.token_file {
+            Some(file) => !file.is_file(),
+            None => self.token.is_none() && variable(VARIABLE).is_none(),
+        };
         if may_block { None } else { self.read().ok() }
     }
 
@@ -51,8 +81,12 @@ impl TokenSource {
             })?;
             return parse(&text);
         }
-        match variable("SKEIN_TOKEN") {
+        match variable(VARIABLE) {
             Some(text) => parse(&text.to_string_lossy()),
+            None if prompt::is_interactive() => {
+                let typed = prompt::read_credential("token", Entries::One)?;
+                parse(&String::from_utf8_lossy(&typed))
+            }
             None => Err(CommandError::usage(
                 "no token given; create one with `skein token create`, and pass it as an argument, \
                  with --token-file or in SKEIN_TOKEN",

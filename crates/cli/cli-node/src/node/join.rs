@@ -27,6 +27,7 @@ use super::{Settings, preflight};
 #[command(after_help = "\
 Examples:
   skein join skein1_…
+  sudo skein join --data-dir /var/lib/skein    # asks for the token, which sudo would show in `ps`
   skein join --token-file token --data-dir /var/lib/skein --advertise m2.example.com
 
 The token decides whether the node is a server or an agent. All ports are authenticated, and by
@@ -40,7 +41,7 @@ warns.
 For ports, limits, snapshots and more, it also takes the flags in `skein node --help`.")]
 pub struct Join {
     #[command(flatten)]
-    token: TokenSource,
+    pub token: TokenSource,
     /// How long to keep trying the servers; a token from `skein provision` is tried until it works
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     timeout: Duration,

@@ -173,6 +173,7 @@ async fn publish(site: Site, node: NodeOptions) -> Result<(), CommandError> {
             error.message
         ));
     }
+    Box::pin(readiness::note_open_addresses(&session, &mut output)).await?;
     Box::pin(readiness::announce(
         &session,
         &site,

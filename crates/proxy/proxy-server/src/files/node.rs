@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::digest::Digests;
 use super::error::FileError;
-use super::keys::KeyFiles;
+use super::keys::{KeyFiles, holds_credential};
 use super::name::{FileName, content_type, variant_suffix};
 use super::open_file::{CHUNK_BYTES, OpenFile, Version, read_chunk};
 use super::pool::Queue;
@@ -219,6 +219,9 @@ impl NodeFiles {
             candidate,
         } = root.find(files, &request.name)?;
         let original = file.open()?;
+        if holds_credential(&original)? {
+            return Err(FileError::NotFound);
+        }
         let variant = request.encodings.iter().find_map(|encoding| {
             let name = [&name, variant_suffix(*encoding).as_bytes()].concat();
             Some((root.file(&name).ok()?.open().ok()?, Some(*encoding)))

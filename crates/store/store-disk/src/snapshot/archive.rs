@@ -20,7 +20,7 @@ use super::{END_FORMAT, EndRecord, HEAD_FORMAT, HeadRecord, Snapshot};
 use crate::codec::{self, CodecError, Format};
 
 pub(super) const FORMAT: Format = Format {
-    magic: *b"SKar",
+    magic: model::credential::SNAPSHOT_MAGIC,
     version: 1,
 };
 

@@ -23,6 +23,9 @@ pub(super) struct InitReport {
     pub(super) doubt: Option<String>,
     #[serde(skip)]
     pub(super) is_new: bool,
+    /// sudo keeps its arguments in the process list, so a token must not be among them.
+    #[serde(skip)]
+    pub(super) is_under_sudo: bool,
 }
 
 impl InitReport {
@@ -43,6 +46,7 @@ impl InitReport {
             address: host.to_string(),
             doubt: machine::mismatch(&host).or_else(alternatives),
             is_new,
+            is_under_sudo: std::env::var_os("SUDO_USER").is_some(),
         })
     }
 }
@@ -75,7 +79,15 @@ impl Report for InitReport {
                 "To add up to four servers within the next hour, run this on each:"
             )?;
             writeln!(out)?;
-            writeln!(out, "  skein join {token}{flag}")?;
+            if self.is_under_sudo {
+                writeln!(out, "  sudo skein join{flag}")?;
+                writeln!(out)?;
+                writeln!(out, "When it asks, enter this token:")?;
+                writeln!(out)?;
+                writeln!(out, "  {token}")?;
+            } else {
+                writeln!(out, "  skein join {token}{flag}")?;
+            }
             writeln!(out)?;
         }
         writeln!(

@@ -1,5 +1,6 @@
 //! Waits for the evidence that the site serves: open listeners and loaded certificates.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -70,6 +71,24 @@ pub(super) async fn retry_certificates(
 fn is_delayed(certificate: &Certificate) -> bool {
     !certificate.last_error.is_empty()
         && certificate.next_attempt > age::unix_seconds(SystemTime::now())
+}
+
+/// Prints each address that other machines can reach, which a URL with `localhost` does not show.
+pub(super) async fn note_open_addresses(
+    session: &Session,
+    output: &mut Output<'_>,
+) -> Result<(), CommandError> {
+    let status = session.status().await?;
+    let listeners = status.nodes.iter().flat_map(|it| &it.listeners);
+    let open = listeners.filter(|it| it.state() == ListenerState::Listening);
+    for address in open.filter_map(|it| it.bind.parse::<SocketAddr>().ok()) {
+        if !address.ip().is_loopback() {
+            output.note(&format!(
+                "listening on {address}, which other machines can reach"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Prints each URL once its certificate is there. The node logs a failed order, and retries it.
