@@ -91,7 +91,9 @@ class Migration:
     def check_new_files(self) -> None:
         """Applies files that have none of the migration's settings."""
         shop, config = self.shop, f"[{{kind: Defaults, edition: v0.5}}, {FILES % self.root}]"
-        shop.skein("apply", "-f", "-", "--wait=60s", stdin=config)
+        plan = shop.laptop.json("apply", "-f", "-", "--dry-run", stdin=config)
+        check_equal("whether dropping the migration's settings is refused", plan["refused"], self.minor < 5)
+        shop.skein("apply", "-f", "-", "--wait=60s", "--accept-impact", stdin=config)
         self.check_listeners(shop.mesh.nodes, "after an apply without the settings", is_strict=False)
         for node in shop.mesh.nodes:
             _, body = self.get(node, "/link", "--header", "host: files.example", "--connect-to", "::127.0.0.1:")

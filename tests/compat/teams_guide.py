@@ -39,8 +39,8 @@ def follow(shop: Shop) -> None:
     def administer(text: str) -> None:
         shop.laptop.run("bash", "-ec", f"cd team\n{block(text)}", env={"PASSWORD": "ann-password"})
 
-    def apply(config: str) -> str:
-        return shop.skein("apply", "-f", "-", "--wait=60s", stdin=config)
+    def apply(config: str, *flags: str) -> str:
+        return shop.skein("apply", "-f", "-", "--wait=60s", *flags, stdin=config)
 
     def deploy(config: str) -> int:
         login = block("SKEIN_USER").splitlines()[0]
@@ -54,13 +54,13 @@ def follow(shop: Shop) -> None:
 
     apply("{kind: RolloutPolicy, stages: [{count: 1}], bake: 1s, min_requests: 0}")
     administer("skein role add shop")
-    apply(block("- name: shop"))
+    apply(block("- name: shop"), "--merge")
     team.write("shop.yaml", HOST % "")
     team.run("bash", "-ec", block("SKEIN_USER"), seconds=120)
     confirm(deploy(GRANTED.replace("pay/provider", "local")) == 3, "the guide's Defaults leave the boundary on")
 
     apply(block("edge_namespaces"))
-    apply(block("node_upstreams"))
+    apply(block("node_upstreams"), "--merge")
     node.host.start("private", sys.executable, "-m", "http.server", "--bind=127.0.0.1", 3000)
     shop.skein("put", "/skein/endpoints/shop/local/1", "127.0.0.1:3000")
     check_equal("the exit code with consent", deploy(GRANTED), 0)
@@ -71,7 +71,7 @@ def follow(shop: Shop) -> None:
     eventually("only the route to the withdrawn Cluster fails", lambda: statuses() == [200, 503, 200, 404])
     other_guide = code_blocks("traffic/buffering.md", {})
     defaults = next(it for it in other_guide if "kind: Defaults" in it)
-    apply(defaults)
+    apply(defaults, "--accept-impact")
     eventually("without its entry, the team has less", lambda: statuses() == [200, 503, 503, 404])
     confirm("unchanged" in apply(defaults), "applying the same Defaults again changes nothing")
     for config in (defaults, withdrawn):

@@ -8,6 +8,7 @@ mod not_judged;
 mod opened_access;
 mod own_checks;
 mod pipelines;
+mod protections;
 mod rollouts;
 mod safety;
 mod settings;

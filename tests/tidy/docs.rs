@@ -100,7 +100,7 @@ fn following_a_services_keys_takes_few_lines() {
     }
 }
 
-/// Applying Defaults replaces all of the stored ones.
+/// Without `--merge`, applying Defaults is refused if the stored ones have other fields.
 #[test]
 fn every_example_of_defaults_says_how_to_merge_it() {
     let (mut checked, mut violations) = (0, Vec::new());
@@ -109,7 +109,7 @@ fn every_example_of_defaults_says_how_to_merge_it() {
         let code = text.split("```").skip(1).step_by(2).flat_map(str::lines);
         for line in code.filter(|it| it.contains("kind: Defaults")) {
             checked += 1;
-            if !line.ends_with("merge: skein config edit defaults") {
+            if !line.contains("skein apply --merge") {
                 violations.push(format!("{}: no note on merging: {line}", page.display()));
             }
         }

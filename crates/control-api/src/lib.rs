@@ -73,8 +73,7 @@ pub const REFUSAL_PREFIX: &str = "skein: config refused: ";
 /// Follows [`REFUSAL_PREFIX`] if the change can be sent again once the active roll-out has ended.
 pub const MUST_WAIT: &str = "this change must wait for the roll-out of version ";
 
-/// The metadata of `Proposals.Submit` that names the accepted rows, as a JSON array of ids. A client
-/// that omits it is taken to know only `rows`, and gets opened access there too.
+/// The metadata of `Proposals.Submit` that names the accepted rows, as a JSON array of ids.
 pub const ACCEPT_KEY: &str = "skein-accept";
 
 /// The metadata of `Certificates.Renew` that makes it only retry a failed order, and only if the

@@ -89,7 +89,7 @@ fn a_lost_protection_is_staged_only_once_its_row_is_accepted() {
 }
 
 #[test]
-fn a_plain_change_only_warns_and_a_rollback_is_not_refused() {
+fn a_plain_change_is_refused_too_but_its_undo_is_not() {
     let mesh = Mesh::start(1);
     let (open, closed) = (host("shop", "", ""), host("shop", OFFICE_ONLY, ""));
     let defaults = "{kind: Defaults, traffic_sample: false}";
@@ -97,7 +97,13 @@ fn a_plain_change_only_warns_and_a_rollback_is_not_refused() {
     mesh.try_apply(&open, &STAGE).exits(1);
     mesh.try_apply(&open, &["--dry-run", "--rollout", "--accept-impact"])
         .ok();
-    let warned = mesh.apply(&open).stderr;
+    let plan = mesh.try_apply(&open, &["--dry-run"]).ok().stdout;
+    assert!(plan.contains("would be refused"), "{plan}");
+    let refused = mesh.try_apply(&open, &[]).exits(1);
+    assert!(refused.stdout.contains(HEADING), "{}", refused.stdout);
+    mesh.try_apply(&open, &suggested_flags(&refused)).ok();
+    mesh.apply(&closed);
+    let warned = mesh.try_apply(&open, &["--accept-impact"]).ok().stderr;
     assert!(
         warned.contains("warning: the change opens access") && warned.contains(HEADING),
         "{warned}"

@@ -284,13 +284,14 @@ fn no_way_of_writing_opens_ipv6_or_drops_a_restriction_without_naming_it() {
     run(&format!("get {KEY}")).exits(4);
 
     let removals: [&dyn Fn() -> CommandOutput; 4] = [
-        &|| mesh.try_apply(partial, &[]),
-        &|| run("config delete defaults default"),
-        &|| mesh.try_apply(LISTENER, &["--owner=git", "--prune"]),
+        &|| mesh.try_apply(partial, &["--accept-impact"]),
+        &|| run("config delete defaults default --accept-impact"),
+        &|| mesh.try_apply(LISTENER, &["--owner=git", "--prune", "--accept-impact"]),
         &|| run(&format!("put {KEY} {{}}")),
     ];
     for remove in removals {
-        mesh.try_apply(granted, &["--owner=git"]).ok();
+        mesh.try_apply(granted, &["--owner=git", "--accept-impact"])
+            .ok();
         remove().ok();
         assert_kept(true);
         let versions = || run("config history -o json").ok().json()["total"].take();
@@ -299,7 +300,8 @@ fn no_way_of_writing_opens_ipv6_or_drops_a_restriction_without_naming_it() {
         assert_eq!(versions(), before);
     }
     assert_reports(run(&format!("del {KEY}")), 3, "lift the restrictions");
-    run("config rollback 1").ok();
+    assert_reports(run("config rollback 1"), 3, "IPv6");
+    run("config rollback 1 --accept-impact").ok();
     assert_kept(false);
     mesh.apply(granted);
 
@@ -309,7 +311,7 @@ fn no_way_of_writing_opens_ipv6_or_drops_a_restriction_without_naming_it() {
     for text in ["no longer restricted", "IPv6"] {
         assert!(report.contains(text), "{report}");
     }
-    mesh.apply(lifted);
+    mesh.apply_opening(lifted);
     mesh.apply(partial);
     assert!(!stored().contains("shop"));
     run(&format!("del {KEY}")).ok();

@@ -164,6 +164,12 @@ impl Mesh {
         self.try_apply(yaml, &["--wait"]).ok()
     }
 
+    /// Like [`Self::apply`], for a change that is meant to lose a protection.
+    #[track_caller]
+    pub(crate) fn apply_opening(&self, yaml: &str) -> CommandOutput {
+        self.try_apply(yaml, &["--wait", "--accept-impact"]).ok()
+    }
+
     /// Runs `skein apply` on `yaml` with additional arguments.
     pub(crate) fn try_apply(&self, yaml: &str, arguments: &[&str]) -> CommandOutput {
         let file = tempfile::Builder::new()

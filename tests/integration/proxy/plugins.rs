@@ -151,7 +151,7 @@ fn the_leader_rejects_bad_modules_and_configs_and_protects_those_in_use() {
 
     // The module stays after the last Plugin that names it is removed, for a rollback.
     add(&mesh, SHOWCASE, &["twin"]).ok();
-    mesh.apply(&upstream.config());
+    mesh.apply_opening(&upstream.config());
     let get_chunk = || mesh.skein(&["get", &chunk_key(SHOWCASE, 0), "--keys-only"]);
     mesh.skein(&["plugin", "remove", "tour"]).ok();
     get_chunk().ok();

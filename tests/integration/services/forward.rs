@@ -118,7 +118,7 @@ fn a_viewer_forwards_only_while_a_policy_names_it() {
         login
     });
     let allow = |rule: &str| {
-        mesh.apply(&format!(
+        mesh.apply_opening(&format!(
             "{{kind: Authorization, name: db, allow: [{rule}]}}"
         ));
     };

@@ -79,6 +79,6 @@ fn the_keys_are_reachable_beside_the_service_port_and_a_listener() {
         &format!("0.0.0.0:{keys_port}"),
         &mesh.nodes[0].address(8080).to_string(),
     ));
-    mesh.apply(&listener);
+    mesh.apply_opening(&listener);
     expect_keys("the keys port was first");
 }

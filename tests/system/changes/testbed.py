@@ -152,7 +152,7 @@ class Testbed:
         if any(it.startswith("Plugin/") for it in config | change):
             for it in MODULES:
                 server.skein("plugin", "add", f"{namespace}/{it}", self._box.home / f"{it}.wasm", "--all-now")
-        server.skein(*APPLY, "--all-now", "--wait=60s", stdin=render(config, variables))
+        server.skein(*APPLY, "--all-now", "--accept-impact", "--wait=60s", stdin=render(config, variables))
 
     def _acceptance(self, config: str, case: Case) -> list[str]:
         """Takes the ids from a dry run, as a user does."""
@@ -164,7 +164,9 @@ class Testbed:
 
     def _submit(self, config: str, result: Result) -> None:
         flags = ["--output=json", *self._mesh.server().connection_flags()]
-        if result.trial.mode != "unguarded":
+        if result.trial.mode == "unguarded":
+            flags.append("--accept-impact")
+        else:
             flags += ["--rollout", *self._acceptance(config, result.trial.case)]
         done = self._host.attempt("skein", *APPLY, *flags, stdin=config, seconds=COMMAND_SECONDS)
         report = json.loads(done.stdout or "{}")

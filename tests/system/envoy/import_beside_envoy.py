@@ -178,7 +178,7 @@ class Comparison:
     def through_skein(self, config: Config) -> list[list[str]]:
         ports = Ports()
         imported = self.box.skein("import", "envoy", self.write(config, ports))
-        self.node.apply(imported, "--wait", "--owner=import", "--prune")
+        self.node.apply(imported, "--wait", "--owner=import", "--prune", "--accept-impact")
         return self.send_all("skein", config, ports)
 
     def send_all(self, proxy: str, config: Config, ports: Ports) -> list[list[str]]:

@@ -115,7 +115,7 @@ class Site:
 
     def apply(self, domains: list[str], key: str = TSIG_KEY, **dns: object) -> None:
         acme = json.dumps({**self.ca.settings, "dns": dns})
-        self.mesh.server().apply(CONFIG.format(acme=acme, key=key, domains=json.dumps(domains)))
+        self.mesh.server().apply(CONFIG.format(acme=acme, key=key, domains=json.dumps(domains)), "--accept-impact")
 
     def wait_served(self, *hosts: str) -> None:
         def is_served() -> bool:

@@ -70,7 +70,7 @@ class Deployment:
         """Points each host at its address, and adds it to the config."""
         self.point(addresses)
         acme = json.dumps({**self.ca.settings, "email": "ops@example.com", "challenges": challenges})
-        self.mesh.server().apply(CONFIG.format(acme=acme, domains=", ".join(self.hosts)))
+        self.mesh.server().apply(CONFIG.format(acme=acme, domains=", ".join(self.hosts)), "--accept-impact")
 
     def last_error(self, host: str) -> str:
         certificates = self.mesh.server().json("cert", "list")["certificates"]

@@ -84,7 +84,7 @@ def check_setting(server: Node, agent: Node) -> None:
     kept = send_request(agent.ip)
     for defaults, has_ipv6 in (("bind_ipv6: false", False), ("trusted_hops: 0", False), ("bind_ipv6: true", True)):
         kept.getresponse().read()
-        server.apply(f"{{kind: Defaults, {defaults}}}", "--wait")
+        server.apply(f"{{kind: Defaults, {defaults}}}", "--wait", "--accept-impact")
         check_equal(f"IPv6 with {defaults}", serves(AGENT_V6), has_ipv6)
         kept.request("GET", "/")
     confirm(kept.getresponse().status == 200, "the setting switches IPv6, and an IPv4 connection stays open")

@@ -114,7 +114,8 @@ def serve_names(server: socket.socket) -> None:
 
 def set_egress(node: Node, entries: list[str] | None) -> None:
     field = "" if entries is None else f", egress: {entries}"
-    until("the Service is applied", lambda: node.apply(f"{{ kind: Service, name: web{field} }}", "--wait"))
+    service = f"{{ kind: Service, name: web{field} }}"
+    until("the Service is applied", lambda: node.apply(service, "--wait", "--accept-impact"))
 
 
 def check_relay(pid: int, ip: str) -> None:

@@ -24,7 +24,7 @@ pub enum ErrorKind {
     NotApplied,
     /// The config was committed, and its roll-out has undone it.
     Reverted,
-    /// A roll-out was not started, because the change would fail traffic that succeeds today.
+    /// The change would lose a protection, or its roll-out would fail traffic that succeeds today.
     Impact,
     /// The command line is invalid.
     Usage,

@@ -2,14 +2,17 @@
 //!
 //! The leader validates the change against the rest of the config before it commits.
 
+use std::collections::HashMap;
+
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::Output;
 use cli_base::prompt;
 use control_api::change;
-use proxy_config::Name;
+use proxy_config::{Name, ResourceId};
 
-use crate::documents::{Inputs, document};
+use crate::documents::{Documents, Inputs, document};
+use crate::resources;
 use crate::submit::{self, ChangeFlags};
 
 /// Create or update config resources in one transaction
@@ -17,6 +20,7 @@ use crate::submit::{self, ChangeFlags};
 #[command(after_help = "\
 Examples:
   skein apply -f shop.yaml -m 'Add the checkout route'
+  skein apply -f logs.yaml --merge              # keep the fields that the file omits
   skein apply -f config/ --dry-run              # show the changes and their impact on traffic
   skein apply -f config/ --wait                 # wait until every live node has applied it
   skein apply -f config/ --rollout              # in stages; a bad stage reverts the change
@@ -27,10 +31,16 @@ Examples:
 
 Without --prune, resources that are not in the input are left unchanged. If the config is invalid,
 nothing is applied: every error is listed with its position and a remedy, and the exit code is 3.
-If a roll-out is refused for its impact, reverted, aborted or paused, the exit code is 1.")]
+A change that loses a protection or a field of the Defaults is refused until you accept that. The
+exit code is then 1, as it is if a roll-out is refused, reverted, aborted or paused.")]
 pub struct Apply {
     #[command(flatten)]
     inputs: Inputs,
+    /// Add to the stored resources instead of replacing them: maps are merged, lists are replaced,
+    /// and `null` removes a field
+    // The stored config includes the roll-out that `--all-now` would undo.
+    #[arg(long, conflicts_with = "all_now")]
+    merge: bool,
     /// Show the changes and their impact on recent traffic, without applying them
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
@@ -49,14 +59,15 @@ pub struct Apply {
     /// Replace the owner of existing resources, or remove it if the input names none
     #[arg(long)]
     take_over: bool,
-    /// Prune without showing the plan and asking
+    /// Never ask: prune without showing the plan, and fail if a protection would be lost
     #[arg(short, long)]
     yes: bool,
 }
 
 impl MeshCommand for Apply {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let loaded = self.inputs.load(session.namespace())?;
+    async fn run(mut self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let loaded = self.load(session).await?;
+        self.change.can_ask = Some(!self.yes && self.can_ask());
         let prune_namespace = session.namespace().filter(|_| self.prune);
         let request = change::ApplyRequest {
             documents: loaded.resources.iter().map(document).collect(),
@@ -70,15 +81,19 @@ impl MeshCommand for Apply {
             if_revision: self.if_revision,
             ..self.change.submission(request)
         };
-        if self.dry_run || (self.prune && !self.yes && self.can_ask()) {
+        let asks = self.prune && !self.yes && self.can_ask();
+        if self.dry_run || asks || (self.prune && !loaded.skipped.is_empty()) {
             let plan = submit::plan(session, &request, &self.change).await;
             let mut plan = plan.map_err(|error| loaded.locate(error))?;
+            loaded.check_pruning(|id| plan.changes.iter().any(|it| it.deletes(id)))?;
             loaded.complete_warnings(&mut plan.warnings);
-            if self.dry_run || plan.verdict().is_err() {
+            if self.dry_run || (asks && plan.verdict().is_err()) {
                 return self.change.finish(plan, session, output).await;
             }
-            let revision = submit::approve(plan, "Apply this plan?").await?;
-            submit::options_of(&mut request).expected_config_revision = Some(revision);
+            if asks {
+                let revision = submit::approve(plan, "Apply this plan?").await?;
+                submit::options_of(&mut request).expected_config_revision = Some(revision);
+            }
         }
         let report = submit::send(session, &request, &self.change, output).await;
         let mut report = report.map_err(|error| loaded.locate(error))?;
@@ -88,6 +103,21 @@ impl MeshCommand for Apply {
 }
 
 impl Apply {
+    /// With `--merge`, the change then depends on the revision that it was merged into.
+    async fn load(&mut self, session: &Session) -> Result<Documents, CommandError> {
+        if !self.merge {
+            return self.inputs.load(session.namespace());
+        }
+        let sources = self.inputs.read(session.namespace())?;
+        let namespaces = sources.namespaces();
+        let read = resources::read_namespaces(session, namespaces.iter().map(|it| &**it)).await?;
+        self.if_revision
+            .get_or_insert_with(|| resources::revision(&read));
+        let values: HashMap<_, _> = read.kvs.iter().map(|kv| (&*kv.key, &kv.value)).collect();
+        let stored = |id: &ResourceId| values.get(id.key().as_bytes()).map(|it| it.to_vec());
+        sources.parse(&stored, |_| false)
+    }
+
     fn can_ask(&self) -> bool {
         prompt::is_interactive()
             || (self.inputs.reads_stdin() && prompt::is_interactive_in_pipeline())

@@ -6,6 +6,7 @@ use cli_base::error::CommandError;
 use cli_base::output::TextWriter;
 use control_api::v1;
 use line_diff::changed_lines;
+use proxy_config::ResourceId;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -125,6 +126,13 @@ impl Change {
     /// Whether the resource is created, changed or deleted.
     pub(crate) fn has_effect(&self) -> bool {
         !matches!(self.action, Action::Unchanged | Action::NotCompared)
+    }
+
+    /// Whether it deletes this resource.
+    pub(crate) fn deletes(&self, id: &ResourceId) -> bool {
+        self.action == Action::Deleted
+            && self.kind == id.kind.as_str()
+            && (&*self.namespace, &*self.name) == (&*id.name.namespace, &*id.name.name)
     }
 
     /// The namespace on which it can have an effect; `None` for all.

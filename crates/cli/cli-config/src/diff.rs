@@ -19,7 +19,7 @@ use store_api::etcdserverpb::RangeResponse;
 use crate::changes::{Change, Summary};
 use crate::documents::{Inputs, document};
 use crate::report::write_warnings;
-use crate::resources::{read_namespace, revision};
+use crate::resources::{read_namespace, read_namespaces, revision};
 use crate::selector::reference_to;
 use crate::{history, manifest};
 
@@ -137,13 +137,7 @@ impl Diff {
         }
         let namespaces = wanted.iter().map(|it| it.metadata.namespace.as_str());
         let namespaces: BTreeSet<_> = namespaces.chain(session.namespace()).collect();
-        let mut all = RangeResponse::default();
-        for namespace in namespaces {
-            let mut part = read_namespace(session, Some(namespace), revision(&all)).await?;
-            all.kvs.append(&mut part.kvs);
-            all.header = all.header.or(part.header);
-        }
-        Ok(all)
+        read_namespaces(session, namespaces).await
     }
 
     fn changes(

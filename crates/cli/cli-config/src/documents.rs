@@ -10,13 +10,17 @@ mod positions;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::SystemTime;
 
-use cli_base::error::{CommandError, DiagnosticLine};
+use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::age;
 use control_api::v1;
-use proxy_config::{DEFAULT_NAMESPACE, Name, Resource, parse_manifests};
+use proxy_config::{
+    DEFAULT_NAMESPACE, Name, Resource, ResourceId, StoredValue, defined_ids, parse_manifests,
+};
 use proxy_secrets::secret_warning;
 
 use self::files::{Files, STDIN, is_stdin};
@@ -36,11 +40,32 @@ pub struct Documents {
     pub resources: Vec<Resource>,
     /// Warnings about files that contributed nothing.
     pub(crate) omissions: Vec<DiagnosticLine>,
+    /// The resources that only a skipped file defines, each with that file.
+    pub(crate) skipped: BTreeMap<ResourceId, PathBuf>,
     /// The name and text of each input.
     texts: Vec<(String, String)>,
 }
 
 impl Documents {
+    /// Fails if a skipped file defines a resource that `is_pruned`.
+    pub(crate) fn check_pruning(
+        &self,
+        is_pruned: impl Fn(&ResourceId) -> bool,
+    ) -> Result<(), CommandError> {
+        let lost = self.skipped.iter().filter(|(id, _)| is_pruned(id));
+        let diagnostics = Vec::from_iter(lost.map(|(id, path)| omissions::skipped_line(path, id)));
+        if diagnostics.is_empty() {
+            return Ok(());
+        }
+        Err(CommandError {
+            kind: ErrorKind::Refused,
+            message: "--prune would delete what a skipped file defines; nothing was changed; if \
+                      that is intended, move the file out of the directory"
+                .to_owned(),
+            diagnostics,
+        })
+    }
+
     /// Adds source positions to the diagnostics of `error` that lack one.
     pub(crate) fn locate(&self, mut error: CommandError) -> CommandError {
         positions::add(&mut error.diagnostics, &self.resources, &self.texts);
@@ -80,7 +105,7 @@ impl Inputs {
     /// Reads all documents and rejects duplicates. If `namespace` is given, it replaces the
     /// namespace `default`, whether explicit or implied.
     pub fn load(&self, namespace: Option<&str>) -> Result<Documents, CommandError> {
-        self.load_unless_empty(namespace, |_| false)
+        self.read(namespace)?.parse(&|_| None, |_| false)
     }
 
     /// Like [`load`](Self::load), but accepts the output of an import that found nothing to convert.
@@ -88,29 +113,65 @@ impl Inputs {
         &self,
         namespace: Option<&str>,
     ) -> Result<Documents, CommandError> {
-        self.load_unless_empty(namespace, |text| text.trim() == import::NO_RESOURCES)
+        let is_empty_import = |text: &str| text.trim() == import::NO_RESOURCES;
+        self.read(namespace)?.parse(&|_| None, is_empty_import)
     }
 
-    fn load_unless_empty(
-        &self,
-        namespace: Option<&str>,
-        may_be_empty: fn(&str) -> bool,
-    ) -> Result<Documents, CommandError> {
+    /// Reads the inputs without parsing them.
+    pub(crate) fn read(&self, namespace: Option<&str>) -> Result<Sources, CommandError> {
         let namespace = namespace.map(parse_namespace).transpose()?;
         let files = Files::find(&self.inputs)?;
         let mut texts = files.read()?;
         from_file::retain_manifests(&mut texts);
+        Ok(Sources {
+            namespace,
+            files,
+            texts,
+        })
+    }
+}
+
+/// The inputs as text.
+pub(crate) struct Sources {
+    /// Replaces the namespace `default`.
+    namespace: Option<Name>,
+    files: Files,
+    texts: Vec<(String, String)>,
+}
+
+impl Sources {
+    /// The namespaces of the documents.
+    pub(crate) fn namespaces(&self) -> BTreeSet<Arc<str>> {
+        let ids = self.texts.iter().flat_map(|(_, text)| defined_ids(text));
+        ids.map(|id| resolve(id, self.namespace.as_ref()).name.namespace)
+            .collect()
+    }
+
+    /// Parses each document, merged into its `stored` resource.
+    pub(crate) fn parse(
+        self,
+        stored: StoredValue<'_>,
+        may_be_empty: fn(&str) -> bool,
+    ) -> Result<Documents, CommandError> {
+        let Self {
+            namespace,
+            files,
+            texts,
+        } = self;
         let sources = texts.iter().map(|(source, text)| (&**source, &**text));
-        let mut resources = parse_manifests(sources, &from_file::read)
+        let resolve = |id| resolve(id, namespace.as_ref());
+        let stored = |id: &ResourceId| stored(&resolve(id.clone()));
+        let mut resources = parse_manifests(sources, &from_file::read, &stored)
             .map_err(|diagnostics| CommandError::invalid(&diagnostics))?;
-        let omissions = omissions::warnings(&files, &texts, &resources);
-        if let Some(namespace) = namespace {
+        if let Some(namespace) = &namespace {
             for metadata in resources.iter_mut().map(|resource| &mut resource.metadata) {
                 if metadata.namespace.as_str() == DEFAULT_NAMESPACE {
                     metadata.namespace = namespace.clone();
                 }
             }
         }
+        let skipped = omissions::skipped(&files, &resources, resolve);
+        let omissions = omissions::warnings(&files, &texts, &skipped);
         // What a failed generator prints, or a jq filter that selects nothing.
         let stdin_is_empty = texts
             .iter()
@@ -129,6 +190,7 @@ impl Inputs {
         Ok(Documents {
             resources,
             omissions,
+            skipped,
             texts,
         })
     }
@@ -141,6 +203,14 @@ pub(crate) fn document(resource: &Resource) -> v1::Document {
         source: source.unwrap_or_default(),
         json: resource.canonical_json().into(),
     }
+}
+
+/// Applies `--namespace`.
+fn resolve(mut id: ResourceId, namespace: Option<&Name>) -> ResourceId {
+    if let Some(namespace) = namespace.filter(|_| &*id.name.namespace == DEFAULT_NAMESPACE) {
+        id.name.namespace = namespace.as_str().into();
+    }
+    id
 }
 
 fn parse_namespace(text: &str) -> Result<Name, CommandError> {

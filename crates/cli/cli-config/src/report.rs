@@ -34,9 +34,9 @@ pub(crate) struct ApplyReport {
     summary: Summary,
     pub(crate) changes: Vec<Change>,
     pub(crate) warnings: Vec<DiagnosticLine>,
-    /// `None` if nothing changes, and for a rollback.
+    /// `None` if nothing changes, and for the undo of the last change.
     impact: Option<Impact>,
-    /// The change is not staged because of its impact, or in a dry run would not be.
+    /// The change is refused for its impact, or in a dry run would be.
     refused: bool,
     applied: Option<Applied>,
     /// The endpoint that responded.
@@ -49,6 +49,9 @@ pub(crate) struct ApplyReport {
     ended_rollout: Option<u64>,
     /// The version whose config a rollback restored.
     pub(crate) restored_version: Option<u64>,
+    /// The Secrets whose current values a rollback keeps.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    kept_secrets: Vec<String>,
 }
 
 impl ApplyReport {
@@ -59,6 +62,10 @@ impl ApplyReport {
     ) -> Result<Self, CommandError> {
         let result = response.result.unwrap_or_default();
         let changes = Change::all_from_proto(result.changes)?;
+        let impact: Option<Impact> = serde_json::from_slice(&response.impact).ok();
+        let is_unaccepted = |it: &Impact| {
+            !it.unaccepted.is_empty() || it.omits_unaccepted || it.opens_other_namespaces
+        };
         Ok(Self {
             dry_run: mode == Mode::DryRun,
             config_revision: result.config_revision,
@@ -66,14 +73,15 @@ impl ApplyReport {
             summary: Summary::count(&changes),
             changes,
             warnings: Vec::new(),
-            impact: None,
-            refused: false,
+            refused: impact.as_ref().is_some_and(is_unaccepted),
+            impact,
             applied: None,
             endpoint: endpoint.to_owned(),
             staged: response.staged,
             rollout: None,
             ended_rollout: (response.ended_rollout != 0).then_some(response.ended_rollout),
             restored_version: None,
+            kept_secrets: response.kept_secrets,
         })
     }
 
@@ -105,13 +113,23 @@ impl ApplyReport {
         !self.dry_run && !self.refused
     }
 
-    /// Fails if the change is refused for its impact.
+    /// Fails if the change is refused for its impact. A dry run fails only if it is staged.
     pub(crate) fn verdict(&self) -> Result<(), CommandError> {
-        if !self.refused {
-            return Ok(());
+        match self.blocking_impact() {
+            Some(impact) if self.staged || !self.dry_run => Err(CommandError::new(
+                ErrorKind::Impact,
+                acceptance::refusal(&impact),
+            )),
+            _ => Ok(()),
         }
-        let message = acceptance::refusal(&self.impact.clone().unwrap_or_default());
-        Err(CommandError::new(ErrorKind::Impact, message))
+    }
+
+    /// What refuses the change, if anything does.
+    pub(crate) fn blocking_impact(&self) -> Option<Impact> {
+        let impact = self
+            .refused
+            .then(|| self.impact.clone().unwrap_or_default())?;
+        Some(acceptance::blocking(&impact, self.staged))
     }
 
     /// The lines for standard error: an impact that is harmful or that the result does not show.
@@ -129,7 +147,7 @@ impl ApplyReport {
     }
 
     fn shows_impact(&self) -> bool {
-        self.dry_run || self.staged
+        self.dry_run || self.staged || self.refused
     }
 
     /// Whether nothing was affected, as when deleting a resource that does not exist.
@@ -163,6 +181,13 @@ impl ApplyReport {
         if let Some(version) = self.restored_version {
             writeln!(out, "{restores} the config of version {version}")?;
         }
+        for name in &self.kept_secrets {
+            writeln!(
+                out,
+                "Secret/{name} keeps its current values; `--restore-secret {name}` restores the \
+                 earlier ones"
+            )?;
+        }
         if let Some(version) = self.ended_rollout {
             writeln!(
                 out,
@@ -190,6 +215,9 @@ impl StyledReport for ApplyReport {
         self.write_side_effects(out)?;
         if self.refused && !self.dry_run {
             return Ok(());
+        }
+        if let Some(impact) = self.blocking_impact().filter(|_| !self.staged) {
+            writeln!(out, "would be refused: {}", acceptance::refusal(&impact))?;
         }
         let prefix = if self.dry_run { "dry run at " } else { "" };
         let (revision, summary) = (self.config_revision, self.summary.line());

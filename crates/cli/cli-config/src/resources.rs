@@ -89,6 +89,20 @@ pub(crate) async fn read_all(session: &Session) -> Result<RangeResponse, Command
     read_namespace(session, session.namespace(), 0).await
 }
 
+/// Reads these namespaces, all at one revision.
+pub(crate) async fn read_namespaces(
+    session: &Session,
+    namespaces: impl IntoIterator<Item = &str>,
+) -> Result<RangeResponse, CommandError> {
+    let mut all = RangeResponse::default();
+    for namespace in namespaces {
+        let mut part = read_namespace(session, Some(namespace), revision(&all)).await?;
+        all.kvs.append(&mut part.kvs);
+        all.header = all.header.or(part.header);
+    }
+    Ok(all)
+}
+
 /// Reads one namespace or all at a store revision; 0 is the current one.
 pub(crate) async fn read_namespace(
     session: &Session,

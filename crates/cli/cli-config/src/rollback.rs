@@ -23,7 +23,10 @@ Examples:
 
 A rollback is a new version, so a second `skein config rollback` undoes the first. It goes to all
 nodes at once, and aborts an active roll-out that it undoes. It covers only the namespaces that you
-may write, or --namespace. On a terminal, it shows its plan and asks.")]
+may write, or --namespace. On a terminal, it shows its plan and asks.
+
+Undoing the last change restores exactly what ran before. A rollback further back keeps the current
+values of Secrets, and is refused if it loses a protection that you have not accepted.")]
 pub struct Rollback {
     /// The version whose config to restore [default: the one before the last change]
     #[arg(id = "number", value_name = "VERSION")]
@@ -34,24 +37,37 @@ pub struct Rollback {
     /// Validate on the leader and show the changes without applying them
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
+    /// Accept one lost protection, by the id that a dry run or a refusal prints; repeatable
+    #[arg(long, value_name = "ID")]
+    accept: Vec<String>,
+    /// Accept every lost protection
+    #[arg(long)]
+    accept_impact: bool,
+    /// Also restore the earlier values of this Secret; repeatable
+    #[arg(long, value_name = "[NAMESPACE/]NAME")]
+    restore_secret: Vec<String>,
     /// Roll back without showing the plan and asking
     #[arg(short, long)]
     pub yes: bool,
     #[command(flatten)]
     wait: WaitFlag,
     /// Pin only the node with this data directory, until `skein config unpin`; needs no quorum
-    #[arg(long, conflicts_with_all = ["message", "dry_run", "wait", "context", "namespace"])]
+    #[arg(long, conflicts_with_all = [
+        "message", "dry_run", "wait", "context", "namespace", "accept", "accept_impact", "restore_secret"
+    ])]
     pub local: bool,
 }
 
 impl MeshCommand for Rollback {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+    async fn run(mut self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         if self.dry_run {
             return output.show(&self.send(session, Mode::DryRun, None).await?);
         }
         let mut expected = None;
         if !self.yes && prompt::is_interactive() {
             let plan = self.send(session, Mode::DryRun, None).await?;
+            let shown = plan.blocking_impact().unwrap_or_default().unaccepted;
+            self.accept.extend(shown);
             expected = Some(submit::approve(plan, "Roll back?").await?);
         }
         let send = async || self.send(session, Mode::Applied, expected).await;
@@ -73,6 +89,9 @@ impl Rollback {
     ) -> Result<ApplyReport, CommandError> {
         let request = change::RollbackRequest {
             version: self.version,
+            accepted: self.accept.clone(),
+            accept_impact: self.accept_impact,
+            restored_secrets: self.restore_secret.clone(),
             options: Some(change::ChangeOptions {
                 dry_run: mode == Mode::DryRun,
                 expected_config_revision,

@@ -13,6 +13,7 @@ use cli_base::prompt;
 use cli_observe::rollout::follow::follow;
 use cli_observe::rollout::report::{Rollout, confirmation_reminder};
 use control_api::change::{self, Staging};
+use mesh_report::impact::Impact;
 use serde::Serialize;
 
 use crate::report::{ApplyReport, Mode};
@@ -33,7 +34,7 @@ pub(crate) struct ChangeFlags {
     /// Accept one row of the impact, by the id that a dry run or a refusal prints; repeatable
     #[arg(long, value_name = "ID")]
     accept: Vec<String>,
-    /// Stage the change whatever access it opens and whatever traffic it fails or redirects, and do
+    /// Make the change whatever access it opens and whatever traffic it fails or redirects, and do
     /// not revert it for that
     #[arg(long)]
     accept_impact: bool,
@@ -49,6 +50,9 @@ pub(crate) struct ChangeFlags {
     confirm_within: Option<Duration>,
     #[command(flatten)]
     wait: WaitFlag,
+    /// Whether the user can be asked to accept a lost protection, if standard input does not decide.
+    #[arg(skip)]
+    pub(crate) can_ask: Option<bool>,
 }
 
 impl ChangeFlags {
@@ -182,24 +186,40 @@ pub(crate) fn options(message: Option<&str>) -> change::ChangeOptions {
     }
 }
 
-/// Commits a change, unless it is refused for its impact, which [`ChangeFlags::finish`] reports.
+/// Commits a change, unless it is refused for its impact, which [`ChangeFlags::finish`] reports. On a
+/// terminal, the user may accept lost protections.
 pub(crate) async fn send(
     session: &Session,
     request: &change::SubmitRequest,
     flags: &ChangeFlags,
     output: &mut Output<'_>,
 ) -> Result<ApplyReport, CommandError> {
-    let submit = async || changes::submit(session, request, &flags.accept).await;
-    let response = match flags.queue {
-        true => queue::in_order(session, output, submit).await?,
-        false => queue::when_free(session, output, submit).await?,
-    };
-    ApplyReport::assessed(
-        response,
-        Mode::Applied,
-        session.store().preferred_endpoint(),
-        &flags.accept,
-    )
+    let can_ask = flags.can_ask.unwrap_or_else(prompt::is_interactive);
+    let mut accepted = flags.accept.clone();
+    loop {
+        let submit = async || changes::submit(session, request, &accepted).await;
+        let response = match flags.queue {
+            true => queue::in_order(session, output, submit).await?,
+            false => queue::when_free(session, output, submit).await?,
+        };
+        let endpoint = session.store().preferred_endpoint();
+        let report = ApplyReport::assessed(response, Mode::Applied, endpoint, &accepted)?;
+        let blocking = report.blocking_impact().filter(can_be_accepted);
+        let Some(blocking) = blocking.filter(|_| can_ask) else {
+            return Ok(report);
+        };
+        preview(&Plan(report))?;
+        confirm("Accept this, and apply the change?").await?;
+        accepted.extend(blocking.unaccepted);
+    }
+}
+
+/// Whether a protection is lost, and the user sees and may accept every row that refuses the change.
+fn can_be_accepted(blocking: &Impact) -> bool {
+    (blocking.access.iter()).any(|it| blocking.unaccepted.contains(&it.id))
+        && !blocking.omits_unaccepted
+        && !blocking.opens_other_namespaces
+        && !blocking.fails_other_namespaces
 }
 
 /// Validates a change, and reports the effect that it would have on the config and the traffic.
@@ -232,13 +252,21 @@ pub(crate) async fn approve(
 ) -> Result<u64, CommandError> {
     let revision = plan.config_revision;
     if plan.has_effect() {
-        let shown = Output::preview().show(&Plan(plan));
-        shown.map_err(|error| CommandError::failed(error.message))?;
-        // The session keeps its connection and its certificate fresh while the user reads.
-        let answer = tokio::task::spawn_blocking(|| prompt::confirm(question)).await;
-        answer.map_err(|error| CommandError::failed(error.to_string()))??;
+        preview(&Plan(plan))?;
+        confirm(question).await?;
     }
     Ok(revision)
+}
+
+fn preview(plan: &Plan) -> Result<(), CommandError> {
+    let shown = Output::preview().show(plan);
+    shown.map_err(|error| CommandError::failed(error.message))
+}
+
+/// The session keeps its connection and its certificate fresh while the user reads.
+async fn confirm(question: &'static str) -> Result<(), CommandError> {
+    let answer = tokio::task::spawn_blocking(|| prompt::confirm(question)).await;
+    answer.map_err(|error| CommandError::failed(error.to_string()))?
 }
 
 /// Shows a change that goes to all nodes at once; with `--wait`, after they have applied it.

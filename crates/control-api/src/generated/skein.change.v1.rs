@@ -61,6 +61,17 @@ pub struct RollbackRequest {
     /// Defaults apply if absent.
     #[prost(message, optional, tag = "2")]
     pub options: ::core::option::Option<ChangeOptions>,
+    /// The ids of the lost protections that are intended. A rollback past the last change is refused
+    /// for any other.
+    #[prost(string, repeated, tag = "3")]
+    pub accepted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Declares every lost protection intended.
+    #[prost(bool, tag = "4")]
+    pub accept_impact: bool,
+    /// The Secrets, as `name` or `namespace/name`, that get their earlier values back. A rollback past
+    /// the last change keeps the current values of all others.
+    #[prost(string, repeated, tag = "5")]
+    pub restored_secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The effect of a change, or with `dry_run` the effect that it would have.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -78,6 +89,12 @@ pub struct ChangeResponse {
     /// For a rollback, the version whose config was restored.
     #[prost(uint64, tag = "4")]
     pub restored_version: u64,
+    /// For a rollback, the Secrets whose current values it keeps, as `name` or `namespace/name`.
+    #[prost(string, repeated, tag = "5")]
+    pub kept_secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For a rollback past the last change, the access that it opens, as in `SubmitResponse`.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub impact: ::prost::bytes::Bytes,
 }
 /// One config change.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1151,8 +1168,8 @@ pub mod proposals_server {
     /// responds with UNIMPLEMENTED.
     pub trait Proposals: Send + Sync + 'static {
         /// Like `Changes.Apply`. First the nodes replay their samples of traffic through the proposed
-        /// config. A staged change that would fail or redirect traffic which succeeds today is not
-        /// committed: the call succeeds, with `refused` set.
+        /// config. A change that loses a protection is not committed, and neither is a staged one that
+        /// would fail or redirect traffic which succeeds today: the call succeeds, with `refused` set.
         fn submit(
             &self,
             request: tonic::Request<super::SubmitRequest>,
@@ -1306,8 +1323,8 @@ pub mod proposals_client {
             self
         }
         /// Like `Changes.Apply`. First the nodes replay their samples of traffic through the proposed
-        /// config. A staged change that would fail or redirect traffic which succeeds today is not
-        /// committed: the call succeeds, with `refused` set.
+        /// config. A change that loses a protection is not committed, and neither is a staged one that
+        /// would fail or redirect traffic which succeeds today: the call succeeds, with `refused` set.
         pub async fn submit(
             &mut self,
             request: impl tonic::IntoRequest<super::SubmitRequest>,

@@ -67,6 +67,10 @@ pub(crate) fn translate(
             json!({"route": merged(http_targets(split, levels)?, policies)})
         }
         Action::Redirect(redirect) => {
+            if redirect.other_status != redirect.status {
+                let consequence = "without `code`, Envoy responds with 301 to every method";
+                cx.differs(at.field("redirect"), consequence);
+            }
             json!({"redirect": rewrite::redirect(redirect, &conditions.path)?})
         }
         Action::Respond(response) => respond(response, &mut mutations),

@@ -279,6 +279,9 @@ impl ConfigAdmission {
             if !delivery.is_rollback() {
                 reject_any(&after.hosts_exposed_since(&before))?;
                 reject_any(&after.foreign_edge_routes_since(&before))?;
+                if request.restored.is_none() {
+                    reject_any(&after.plain_text_logins_since(&before))?;
+                }
                 if let Some(peers) = peers {
                     reject_any(&older_agents::check(&peers, image, &ops))?;
                 }

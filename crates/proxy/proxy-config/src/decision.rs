@@ -95,7 +95,12 @@ pub fn decide<'c: 'r, 'r>(
             }
         }
     }
-    decide_in(host.ok_or(Rejection::NoRoute)?, filters, request, facts)
+    let host = host.ok_or(Rejection::NoRoute)?;
+    let decision = decide_in(host, filters, request, facts)?;
+    if host.evades_by_case(decision.matched.route, filters, request) {
+        return Err(Rejection::AmbiguousCase);
+    }
+    Ok(decision)
 }
 
 /// An Authorization judges both meanings of a service call's path. Routes and filters see only the

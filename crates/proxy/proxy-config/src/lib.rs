@@ -52,6 +52,7 @@ pub use pipeline::compile::warnings::{DnsNames, Environment, KnownNode};
 pub use pipeline::compile::{Compiled, RESOURCES_MAX, Validated, compile, validate_config};
 pub use pipeline::diff::{ListenerDiff, diff};
 pub use pipeline::parse::from_file::ReadFile;
+pub use pipeline::parse::merge::{StoredValue, defined_ids};
 pub use pipeline::parse::put::parse_put;
 pub use pipeline::parse::{parse_documents, parse_manifests, parse_sources, parse_value};
 pub use pipeline::schema::{JSON_SCHEMA, json_schema};

@@ -20,8 +20,10 @@ mod ways;
 
 use proxy_config::ConfigSet;
 
+pub use defaults::REMOVED_FIELD;
 use findings::Findings;
 pub use findings::{Opening, STEPS_MAX};
+use sites::Sites;
 
 /// What `after` allows and `before` did not. Lost protections come first, then grants. For files
 /// that are yet to be applied, `after` is the result of [`ConfigSet::keeping_defaults_of`].
@@ -32,5 +34,7 @@ pub fn opened(before: &ConfigSet, after: &ConfigSet) -> Vec<Opening> {
     transport::compare(before, after, &changed, &mut findings);
     calls::compare(before, after, &changed, &mut findings);
     requests::compare(before, after, &changed, &mut findings);
-    findings.finish(after, &changed)
+    findings.finish(after, &changed, || {
+        calls::restricts(before) || Sites::new(before).restricts()
+    })
 }

@@ -311,7 +311,9 @@ fn describe_handler(
         (Handler::Files(_), Err(error)) => return format!("respond 500: {error}"),
         (Handler::Files(action), Ok(path)) => action.describe(&request.method, &path),
         (Handler::Forward(split), _) => format!("forward to {split}"),
-        (Handler::Respond(_) | Handler::Redirect(_), _) => route.action.describe(url),
+        (Handler::Respond(_) | Handler::Redirect(_), _) => {
+            route.action.describe(&request.method, url)
+        }
         (Handler::NotFound, _) => format!("respond {}", describe_rejection(Rejection::NoRoute)),
     };
     match route.action.split().is_some() && *route.rewrite != Rewrite::default() {

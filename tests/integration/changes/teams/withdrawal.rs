@@ -18,14 +18,17 @@ fn a_write_that_takes_grants_away_names_their_namespaces() {
     apply(&grants("a.blog.test"));
     let widened = apply(&grants("*.blog.test"));
     assert!(!widened.contains("loses"), "{widened}");
-    let report = apply("{kind: Defaults, trusted_hops: 0}");
+    let report = mesh
+        .try_apply("{kind: Defaults, trusted_hops: 0}", &[])
+        .exits(1)
+        .stdout;
     for text in [
         "`shop` loses its grants of `ports`;",
         "`blog` loses its grants of `hosts`;",
     ] {
         assert!(report.contains(text), "{report}");
     }
-    assert!(!report.contains("wiki"), "{report}");
+    assert!(!report.contains("`wiki`"), "{report}");
 }
 
 #[test]

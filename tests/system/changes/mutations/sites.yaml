@@ -425,6 +425,7 @@ rewrites:
 
 redirects:
   config:
+    Listener/plain: { bind: ":8081", protocol: http, redirect_to_https: 8443 }
     VirtualHost/site:
       <<: *site
       routes:
@@ -438,6 +439,7 @@ redirects:
     - { path: /b/1, headers: { host: "site.test:8080" }, status: 301 }
     - { path: /c/1, status: 301 }
     - { path: /d, status: 301 }
+    - { port: 8081, status: 308 }
 
 headers:
   config:

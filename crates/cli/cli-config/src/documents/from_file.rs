@@ -30,10 +30,11 @@ pub(super) fn retain_manifests(texts: &mut Vec<(String, String)>) {
     let sources = texts.iter().filter(|(_, text)| has_files(text));
     let sources = sources.map(|(source, text)| (&**source, &**text));
     // This pass only collects the paths. The next one reports errors.
-    let _ = parse_manifests(sources, &|manifest, path| {
+    let note = |manifest: &str, path: &str| {
         named.borrow_mut().extend(locate(manifest, path).ok());
         Ok(String::new())
-    });
+    };
+    let _ = parse_manifests(sources, &note, &|_| None);
     let named = named.into_inner();
     texts.retain(|(source, text)| {
         let is_named = fs::canonicalize(source).is_ok_and(|it| named.contains(&it));

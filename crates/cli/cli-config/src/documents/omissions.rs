@@ -1,12 +1,11 @@
-//! Warns of config that an input directory seems to have, but that was not loaded. `--prune` would
-//! delete its resources.
+//! Finds config that an input directory seems to have, but that was not loaded.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cli_base::error::DiagnosticLine;
-use proxy_config::{Resource, ResourceId, parse_documents};
+use proxy_config::{Resource, ResourceId, defined_ids};
 use proxy_syntax::tree::INPUT_BYTES_MAX;
 
 use crate::documents::files::{self, Files};
@@ -16,21 +15,33 @@ const ENTRIES_MAX: usize = 1_000;
 /// Directories that hold copies of earlier files.
 const VERSION_CONTROL: [&str; 4] = [".git", ".hg", ".jj", ".svn"];
 
-/// The warnings about a search whose files had `texts`, which define `loaded`.
+/// The resources that are not `loaded`, and that a skipped entry defines. Backup files and the
+/// `..data` of a Kubernetes ConfigMap have none. `resolve` applies `--namespace`.
+pub(super) fn skipped(
+    files: &Files,
+    loaded: &[Resource],
+    resolve: impl Fn(ResourceId) -> ResourceId,
+) -> BTreeMap<ResourceId, PathBuf> {
+    let loaded: HashSet<_> = loaded.iter().map(Resource::id).collect();
+    let mut all = BTreeMap::new();
+    for path in &files.skipped {
+        let ids = defined_in(path).into_iter().map(&resolve);
+        let missing = ids.filter(|id| !loaded.contains(id));
+        all.extend(missing.map(|id| (id, path.clone())));
+    }
+    all
+}
+
+/// The warnings about a search whose files had `texts`.
 pub(super) fn warnings(
     files: &Files,
     texts: &[(String, String)],
-    loaded: &[Resource],
+    skipped: &BTreeMap<ResourceId, PathBuf>,
 ) -> Vec<DiagnosticLine> {
-    let loaded: HashSet<_> = loaded.iter().map(Resource::id).collect();
-    let skipped = files.skipped.iter().filter_map(|path| {
-        let text = format!(
-            "it defines {}, but is skipped, because it is hidden or not a .yaml, .yml or .json \
-             file; rename it, or name it with -f",
-            first_missing(path, &loaded)?
-        );
-        Some(warning(path, &text))
-    });
+    let first_ids = BTreeMap::from_iter(skipped.iter().rev().map(|(id, path)| (path, id)));
+    let skipped = first_ids
+        .into_iter()
+        .map(|(path, id)| skipped_line(path, id));
     let text = "the directory is empty; if it is a submodule or a mount, its files are missing";
     let directories = files.empty_directories.iter().map(|it| warning(it, text));
     let text = "the file is empty; check the command that generates it, or remove it";
@@ -39,12 +50,22 @@ pub(super) fn warnings(
     skipped.chain(directories).chain(blank).collect()
 }
 
-/// A resource that is defined in or below `path`, and not `loaded`. Backup files and the `..data`
-/// of a Kubernetes ConfigMap have none.
-fn first_missing(path: &Path, loaded: &HashSet<ResourceId>) -> Option<ResourceId> {
-    let mut pending = VecDeque::from([path.to_owned()]);
+/// Reports that `path` defines `id`, and is not read.
+pub(crate) fn skipped_line(path: &Path, id: &ResourceId) -> DiagnosticLine {
+    let text = format!(
+        "it defines {id}, but is skipped, because it is hidden or not a .yaml, .yml or .json file; \
+         rename it, or name it with -f"
+    );
+    warning(path, &text)
+}
+
+/// The resources that are defined in or below `path`.
+fn defined_in(path: &Path) -> Vec<ResourceId> {
+    let (mut pending, mut ids) = (VecDeque::from([path.to_owned()]), Vec::new());
     for _ in 0..ENTRIES_MAX {
-        let path = pending.pop_front()?;
+        let Some(path) = pending.pop_front() else {
+            break;
+        };
         let Ok(metadata) = fs::metadata(&path) else {
             continue;
         };
@@ -53,14 +74,10 @@ fn first_missing(path: &Path, loaded: &HashSet<ResourceId>) -> Option<ResourceId
             pending.truncate(ENTRIES_MAX);
         } else if metadata.is_file() && metadata.len() <= INPUT_BYTES_MAX as u64 {
             let text = files::read(&path).ok().filter(|text| text.contains("kind"));
-            let resources = text.and_then(|text| parse_documents("", &text).ok());
-            let mut ids = resources.iter().flatten().map(Resource::id);
-            if let Some(id) = ids.find(|id| !loaded.contains(id)) {
-                return Some(id);
-            }
+            ids.extend(text.iter().flat_map(|text| defined_ids(text)));
         }
     }
-    None
+    ids
 }
 
 fn warning(path: &Path, text: &str) -> DiagnosticLine {

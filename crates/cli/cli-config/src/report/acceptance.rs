@@ -3,6 +3,7 @@
 use cli_base::error::DiagnosticLine;
 use mesh_report::impact::Impact;
 use mesh_report::report::Effect;
+use proxy_inspect::access::REMOVED_FIELD;
 
 /// The flags that accept `ids`.
 pub(crate) fn flags<'a>(ids: impl IntoIterator<Item = &'a String>) -> String {
@@ -16,12 +17,26 @@ pub(crate) fn unmatched(id: &str) -> DiagnosticLine {
     ))
 }
 
+/// The part of `impact` for which a change is refused. Failing traffic refuses only a staged one.
+pub(super) fn blocking(impact: &Impact, is_staged: bool) -> Impact {
+    let mut impact = impact.clone();
+    if !is_staged {
+        let access = &impact.access;
+        (impact.unaccepted).retain(|id| access.iter().any(|it| it.id == *id));
+        impact.omits_unaccepted &= impact.omitted_access > 0;
+        impact.fails_other_namespaces = false;
+    }
+    impact
+}
+
 /// Why a change is refused, and how to accept it.
 pub(super) fn refusal(impact: &Impact) -> String {
     let ids = &impact.unaccepted;
     let opens = impact.access.iter().any(|it| ids.contains(&it.id));
     let fails = impact.rows.iter().any(|it| ids.contains(&it.id));
+    let removes = |id: &String| id.split('-').next() == Some(REMOVED_FIELD);
     let harm = match (opens, fails) {
+        (true, _) if ids.iter().all(removes) => "remove fields of the Defaults",
         _ if impact.fails_other_namespaces => "fail traffic of namespaces that you may not read",
         (true, true) => "open access, and fail or redirect traffic that succeeds today",
         (true, false) => "open access",
@@ -43,7 +58,11 @@ pub(super) fn refusal(impact: &Impact) -> String {
     } else {
         "add --accept-impact".to_owned()
     };
-    format!("the change would {harm}; nothing was changed; if that is intended, {remedy}")
+    let merge = match ids.iter().any(removes) {
+        true => "`skein apply --merge` keeps the fields that a file omits; ",
+        false => "",
+    };
+    format!("the change would {harm}; nothing was changed; {merge}if that is intended, {remedy}")
 }
 
 /// The warning about a change that goes ahead with harm that `--accept` does not name.

@@ -37,6 +37,7 @@ pub(super) fn rewrite(rewrite: &Rewrite, matched: &PathCondition) -> Result<Valu
 pub(super) fn redirect(redirect: &Redirect, matched: &PathCondition) -> Result<Value, Refusal> {
     let Redirect {
         status,
+        other_status: _,
         scheme,
         host,
         port,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
 use control_api::v1;
 use mesh_identity::Role;
 use mesh_report::impact::{Assessment, AssessmentResult, Impact, Replays};
@@ -18,7 +19,8 @@ use node_mesh::reports::Reporters;
 use node_observe::status::handle::StatusHandle;
 use node_trust::identity::stored;
 use parking_lot::Mutex;
-use proxy_config::migration::readable_by_0_6;
+use proxy_config::Change;
+use proxy_config::migration::{migrate, readable_by_0_6, source_edition};
 use proxy_inspect::access::{Opening, opened};
 use proxy_syntax::Diagnostic;
 use rollout::Accepted;
@@ -37,7 +39,7 @@ const THOROUGH: Budget = Budget {
     timeout_share: 0.6,
     bytes: 3 << 20,
 };
-/// For a change that is committed whatever its impact.
+/// For a change that is committed whatever its impact on traffic.
 const QUICK: Budget = Budget {
     time: Duration::from_millis(300),
     timeout_share: 0.2,
@@ -78,6 +80,8 @@ pub(super) struct Candidate {
     /// A dry run by a caller that may not write.
     pub(super) is_preview: bool,
     pub(super) is_manual: bool,
+    /// The version whose roll-out the change undoes.
+    pub(super) ends_rollout: Option<ConfigRevision>,
 }
 
 /// The result of an assessment.
@@ -92,6 +96,16 @@ pub(super) struct Assessed {
 }
 
 impl Assessed {
+    /// The impact as the caller sees it; empty if there is no verdict.
+    pub(super) fn impact_json(&self) -> Bytes {
+        let json = self
+            .verdict
+            .as_ref()
+            .map(|it| serde_json::to_vec(&it.impact));
+        let json = json.transpose().expect("an impact is plain data");
+        json.unwrap_or_default().into()
+    }
+
     pub(super) fn is_refused(&self) -> bool {
         self.verdict.as_ref().is_some_and(|it| it.is_refused)
     }
@@ -209,10 +223,29 @@ impl Candidate {
                 row: opening.into(),
             }
         };
-        opened(before.resources(), after.resources())
-            .into_iter()
-            .map(with_permissions)
-            .collect()
+        // Undoing a roll-out is never refused, so what only that had protected does not count.
+        let undo = (self.ends_rollout).and_then(|it| history::inverse(&self.image, it).ok());
+        let mut base = before.resources().clone();
+        base.apply(undo.iter().flatten().map(|it| Change {
+            key: &it.key,
+            value: it.after.as_deref(),
+            mod_revision: 0,
+        }));
+        let base = migrate(&base, source_edition(before.resources()));
+        let found = opened(&base, after.resources());
+        found.into_iter().map(with_permissions).collect()
+    }
+
+    /// Judges only the access that the change opens.
+    pub(super) fn judge_access(&self, acceptance: &Acceptance) -> Verdict {
+        let intent = Intent {
+            is_dry_run: self.is_dry_run,
+            is_staged: false,
+            acceptance,
+        };
+        let opened = self.opened(&Access::new(&self.image, &self.caller));
+        let (impact, replays) = (Impact::default(), Replays::default());
+        Verdict::new(impact, &replays, &opened, intent, |_| true)
     }
 
     fn judge(&self, replays: &Replays, acceptance: &Acceptance) -> Assessed {

@@ -80,13 +80,13 @@ impl ChangeService {
         namespace: Option<String>,
         request: Request<pb::RollbackRequest>,
     ) -> Result<Response<pb::ChangeResponse>, Status> {
-        let pb::RollbackRequest { version, options } = request.get_ref();
-        let write = self.write_of(&request, options.as_ref(), Delivery::Rollback)?;
-        let (caller, target) = (write.caller.clone(), version.map(ConfigRevision));
+        let options = request.get_ref().options.as_ref();
+        let write = self.write_of(&request, options, Delivery::Rollback)?;
+        let (caller, request) = (write.caller.clone(), request.into_inner());
         self.write(write, move |image| {
             let access = Access::new(image, &caller).within(namespace.as_deref());
             access.check_writer()?;
-            rollback::plan(image, &access, target)
+            rollback::plan(image, &access, &request)
         })
         .await
     }

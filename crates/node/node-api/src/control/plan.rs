@@ -17,6 +17,8 @@ use store_mvcc::{
 };
 use tonic::Status;
 
+use crate::control::verdict::Acceptance;
+
 pub(super) fn refused(message: &str) -> Status {
     Status::invalid_argument(format!("{}{message}", control_api::REFUSAL_PREFIX))
 }
@@ -40,6 +42,10 @@ pub(super) struct Plan {
     pub(super) restored: Option<ConfigRevision>,
     /// Replaces the requested delivery.
     pub(super) delivery: Option<Delivery>,
+    /// Set for a rollback that is refused for the lost protections that this does not cover.
+    pub(super) acceptance: Option<Acceptance>,
+    /// The Secrets whose later values a rollback keeps.
+    pub(super) kept_secrets: Vec<String>,
 }
 
 impl DesiredState {

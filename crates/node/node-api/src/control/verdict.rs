@@ -8,6 +8,9 @@ use std::collections::BTreeSet;
 use mesh_report::impact::{AccessRow, Impact, ROWS_MAX, Replays};
 use mesh_report::report::ImpactRow;
 
+/// The rows that an error lists. It must fit into gRPC trailers.
+const REFUSED_ROWS_MAX: usize = 10;
+
 /// The impact that the caller has declared intended.
 #[derive(Clone, Default)]
 pub(crate) struct Acceptance {
@@ -58,14 +61,17 @@ impl Verdict {
         let traffic = own.iter().map(|it| (it.id(), true));
         let access = visible().filter(|it| it.may_accept);
         let access = access.map(|it| (it.row.id.clone(), !it.row.grant));
-        sort_ids(&mut impact, traffic.chain(access), intent.acceptance);
+        sort_ids(&mut impact, access, intent.acceptance);
+        let loses_protection = !impact.unaccepted.is_empty() || impact.omits_unaccepted;
+        sort_ids(&mut impact, traffic, intent.acceptance);
         impact.omits_unaccepted |= !intent.acceptance.all && replays.omits_failures(&is_visible);
 
         let is_foreign = |it: &Opened| !it.may_accept && !it.row.grant;
         impact.opens_other_namespaces = visible().any(is_foreign);
+        // Failing traffic refuses only a staged change, so that retiring a route stays one command.
         let refuses = |it: &Impact| {
             let is_unaccepted = !it.unaccepted.is_empty() || it.omits_unaccepted;
-            intent.is_staged && (is_unaccepted || it.opens_other_namespaces)
+            loses_protection || it.opens_other_namespaces || (intent.is_staged && is_unaccepted)
         };
         let mut is_refused = refuses(&impact);
         // A change that is refused anyway is as good a probe as a dry run.
@@ -75,6 +81,29 @@ impl Verdict {
             is_refused = refuses(&impact) || (intent.is_staged && !hidden.is_empty());
         }
         Self { impact, is_refused }
+    }
+
+    /// The refusal of a rollback. It is an error, because a client of 0.6 takes any response to a
+    /// rollback for success.
+    pub(crate) fn rollback_refusal(&self) -> String {
+        let impact = &self.impact;
+        let rows = (impact.access.iter()).filter(|row| impact.unaccepted.contains(&row.id));
+        let mut lines = Vec::from_iter(rows.take(REFUSED_ROWS_MAX).map(|row| {
+            format!(
+                "{} {}; if that is intended, add --accept {}",
+                row.subject, row.text, row.id
+            )
+        }));
+        if impact.omits_unaccepted || impact.unaccepted.len() > REFUSED_ROWS_MAX {
+            let text = "it loses more protections; see --dry-run, and accept all with \
+                        --accept-impact";
+            lines.push(text.to_owned());
+        }
+        if impact.opens_other_namespaces {
+            let text = "it opens access in namespaces that you may not change; ask a user who may";
+            lines.push(text.to_owned());
+        }
+        lines.join("\n")
     }
 }
 
@@ -162,8 +191,8 @@ mod tests {
         )
     }
 
-    /// Whether the writer is refused, and whether it learns of other namespaces. Traffic and access
-    /// follow the same rules.
+    /// Whether the writer is refused, and whether it learns of other namespaces. For a staged change,
+    /// traffic and access follow the same rules.
     fn decide(namespaces: &[&str], flags: &str) -> (bool, bool) {
         let rows = Vec::from_iter(namespaces.iter().map(|it| failing(it, 1)));
         let access = Vec::from_iter(namespaces.iter().map(|it| opened(it, 1)));
@@ -178,13 +207,22 @@ mod tests {
 
     #[test]
     fn a_team_accepts_only_its_own_impact_and_learns_of_others_only_by_committing() {
-        assert_eq!(decide(&["shop"], ""), (false, false));
         assert_eq!(decide(&["shop"], "dry staged"), (true, false));
         assert_eq!(decide(&["shop"], "staged accept"), (false, false));
         assert_eq!(decide(&["bank"], "dry staged"), (false, false));
         assert_eq!(decide(&["bank", "shop"], "staged"), (true, false));
         assert_eq!(decide(&["bank", "shop"], "staged accept"), (true, true));
-        assert_eq!(decide(&["bank"], ""), (false, true));
+    }
+
+    #[test]
+    fn an_unstaged_change_is_refused_for_a_lost_protection_but_not_for_traffic() {
+        let rows = [failing("shop", 1), failing("bank", 1)];
+        let verdict = judge(&rows, &[], "truncated");
+        assert!(!verdict.is_refused && verdict.impact.fails_other_namespaces);
+        assert!(judge(&rows, &[opened("shop", 1)], "").is_refused);
+        assert!(!judge(&rows, &[opened("shop", 1)], "1").is_refused);
+        assert!(judge(&[], &[opened("bank", 1)], "accept").is_refused);
+        assert!(!judge(&[], &[opened("bank", 1)], "dry").is_refused);
     }
 
     #[test]

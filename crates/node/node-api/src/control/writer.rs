@@ -43,11 +43,29 @@ pub(super) struct Written {
     pub(super) is_staged: bool,
     pub(super) ended_rollout: Option<ConfigRevision>,
     pub(super) restored: Option<ConfigRevision>,
+    pub(super) kept_secrets: Vec<String>,
     pub(super) warnings: Vec<change::ConfigWarning>,
     pub(super) assessed: Assessed,
 }
 
 impl Written {
+    /// The effect of `plan` on `image`, before it is assessed or committed. It takes the plan's lists.
+    fn planned(plan: &mut Plan, image: &Image) -> Self {
+        Self {
+            response: v1::ApplyResponse {
+                config_revision: image.config_revision().0,
+                revision: image.revision(),
+                changes: std::mem::take(&mut plan.changes),
+            },
+            is_staged: false,
+            ended_rollout: plan.ends_rollout,
+            restored: plan.restored,
+            kept_secrets: std::mem::take(&mut plan.kept_secrets),
+            warnings: Vec::new(),
+            assessed: Assessed::default(),
+        }
+    }
+
     /// What the store keeps for a client whose response is lost; nothing if it is too large. The impact
     /// is left out, because samples of traffic are never written to disk.
     fn to_note(&self) -> Bytes {
@@ -81,6 +99,7 @@ impl Written {
             is_staged: change.staged,
             ended_rollout: version(change.ended_rollout),
             restored: version(change.restored_version),
+            kept_secrets: change.kept_secrets,
             warnings: note.warnings,
             assessed: Assessed::default(),
         })
@@ -92,6 +111,8 @@ impl Written {
             staged: self.is_staged,
             ended_rollout: self.ended_rollout.unwrap_or_default().0,
             restored_version: self.restored.unwrap_or_default().0,
+            kept_secrets: self.kept_secrets.clone(),
+            impact: Bytes::new(),
         }
     }
 }
@@ -99,7 +120,10 @@ impl Written {
 impl From<Written> for change::ChangeResponse {
     fn from(mut written: Written) -> Self {
         let result = std::mem::take(&mut written.response);
-        written.with_result(result)
+        Self {
+            impact: written.assessed.impact_json(),
+            ..written.with_result(result)
+        }
     }
 }
 
@@ -178,11 +202,10 @@ impl ConfigWriter<'_> {
         &self,
         write: &mut ConfigWrite,
         image: Image,
-        plan: Plan,
+        mut plan: Plan,
     ) -> Result<Option<Written>, Status> {
         let (server, caller, revision) = (self.server, &write.caller, image.config_revision());
         let txn = plan.txn();
-        let command = Command::Txn(txn.clone());
         let is_preview = self.authorize(write, &image, &txn).await?;
         let needs_base = plan.reads_whole_config || write.expected.is_some();
         let mut request = ChangeRequest {
@@ -193,45 +216,45 @@ impl ConfigWriter<'_> {
         };
         // A preview is validated as an administrator's change.
         request.author.user.take_if(|_| is_preview);
-        let mut written = Written {
-            response: v1::ApplyResponse {
-                config_revision: revision.0,
-                revision: image.revision(),
-                changes: plan.changes,
-            },
-            is_staged: false,
-            ended_rollout: plan.ends_rollout,
-            restored: plan.restored,
-            warnings: Vec::new(),
-            assessed: Assessed::default(),
-        };
+        let mut written = Written::planned(&mut plan, &image);
         let skips_stages = skips_stages(&request, &written, &image);
         let has_effect = !plan.ops.is_empty() || plan.ends_rollout.is_some();
-        if let Some(assessor) = &write.assessor {
-            let candidate = Candidate {
-                validated: self
-                    .dry_run(image.clone(), command, request.clone())
-                    .await?,
+        let acceptance = plan.acceptance.filter(|_| has_effect);
+        let mut candidate = None;
+        if write.assessor.is_some() || acceptance.is_some() || (write.dry_run && has_effect) {
+            let validated = self.dry_run(image.clone(), Command::Txn(txn.clone()), request.clone());
+            let validated = validated.await?;
+            written.is_staged = validated.is_staged;
+            candidate = Some(Candidate {
+                validated,
                 image,
                 caller: caller.clone(),
                 changes: written.response.changes.clone(),
                 is_dry_run: write.dry_run,
                 is_preview,
                 is_manual: request.is_manual,
-            };
+                ends_rollout: plan.ends_rollout,
+            });
+        }
+        if let Some(assessor) = &write.assessor
+            && let Some(candidate) = candidate.take()
+        {
             // A verdict on a change that cannot commit would let its author probe others' traffic.
             if let (Some(cause), false) = (&candidate.validated.must_wait, write.dry_run) {
                 return Err(Proposed::No.mark(refused(cause)));
             }
-            written.is_staged = candidate.validated.is_staged;
             written.assessed = assessor.assess(candidate).await;
             written.warnings = written.assessed.warnings.drain(..).map(warning).collect();
             // The verdict holds only for the config that was assessed.
             request.base = (needs_base || written.is_staged).then_some(revision);
             request.accepted = std::mem::take(&mut written.assessed.accepted);
             write.deadline = self.deadline_after(assessor);
-        } else if write.dry_run && has_effect {
-            written.is_staged = (self.dry_run(image, command, request.clone()).await?).is_staged;
+        } else if let Some((candidate, acceptance)) = candidate.zip(acceptance) {
+            let verdict = blocking::run(move || candidate.judge_access(&acceptance)).await;
+            if verdict.is_refused && !write.dry_run {
+                return Err(Proposed::No.mark(refused(&verdict.rollback_refusal())));
+            }
+            written.assessed.verdict = Some(verdict);
         }
         let mut version = None;
         if has_effect && !write.dry_run && !written.assessed.is_refused() {

@@ -30,6 +30,9 @@ use crate::validation::Validator;
 use crate::value::http::is_lookalike_of;
 use crate::value::name::{Name, ResourceName};
 
+/// The types of filter that ask a client for credentials.
+pub(crate) const LOGIN_TYPES: [&str; 5] = ["api_key", "basic_auth", "ext_authz", "jwt", "oidc"];
+
 /// The maximum length of one `filters` list.
 const FILTERS_MAX: usize = 32;
 

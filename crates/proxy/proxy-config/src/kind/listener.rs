@@ -1,13 +1,13 @@
 //! The `Listener` kind: an address to bind and the protocol served there.
 
 pub(crate) mod clients;
+mod compiled;
 mod http3;
 pub(crate) mod passthrough;
 mod protocol;
 mod validate;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,34 +16,33 @@ use serde::{Deserialize, Serialize};
 
 use super::{Kind, ResourceKind};
 use crate::kind::context::CompileContext;
+use crate::kind::defaults::CompiledDefaults;
 use crate::kind::defaults::file_scope;
-use crate::kind::defaults::{CompiledDefaults, Defaults};
 use crate::kind::dependency::{Claim, ClaimKey, Dependency};
-use crate::kind::filter::{FilterList, FilterSpec};
+use crate::kind::filter::FilterSpec;
 use crate::kind::resource::Metadata;
 use crate::kind::secret::{header_dependencies, secret_dependency, tsig_dependency};
 use crate::kind::split::{Targets, Traffic};
-use crate::kind::virtual_host::router::Router;
-use crate::policy::client_connections::{ClientConnections, ClientConnectionsSpec};
+use crate::kind::virtual_host::https_redirect;
+use crate::policy::client_connections::ClientConnectionsSpec;
 use crate::policy::connections::ConnectionKeepaliveSpec;
 use crate::policy::error_pages::ErrorPageSpec;
 use crate::policy::forwarded::UntrustedHeaders;
 use crate::policy::headers::HeadersSpec;
 use crate::policy::http2::Http2Spec;
-use crate::policy::proxy_protocol::{ProxyProtocolPolicy, ProxyProtocolSpec};
+use crate::policy::proxy_protocol::ProxyProtocolSpec;
 use crate::policy::sni_domains::SniDomains;
 use crate::policy::tls::downstream::{ListenerTls, ListenerTlsSpec};
-use crate::policy::tls::managed::{ListenerIssuer, certified_domain};
 use crate::validation::Validator;
 use crate::value::bind::Bind;
 use crate::value::host::Authority;
 use crate::value::is_default;
-use crate::value::name::ResourceName;
 use crate::value::network::{Network, NetworkSet};
 use crate::value::path::EscapedSlashes;
-use crate::value::selector::TargetNode;
 use crate::value::units::Time;
 use clients::{ClientRole, ClientSettings};
+pub use compiled::Listener;
+use compiled::ListenerTemplate;
 use passthrough::TlsRouteSpec;
 pub use protocol::{
     Http3Options, HttpListener, Protocol, TcpListener, TlsPassthrough, UdpListener,
@@ -67,6 +66,14 @@ pub struct ListenerSpec {
     /// Default: plaintext.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<ListenerTlsSpec>,
+    /// For `http` without `tls`: the port, usually 443, to which requests are redirected with HTTPS
+    /// and status 308. The listener then serves only ACME challenges, and the virtual hosts that
+    /// name it in `listeners`.
+    ///
+    /// Default: no redirect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.7"))]
+    pub redirect_to_https: Option<u16>,
     /// Accepts a PROXY protocol header (version 1 or 2) with the client's address at the start of
     /// each connection: `required`, `optional`, or a map that also lists the trusted sources.
     /// Without trusted sources, any client can claim any address. The header must arrive within the
@@ -263,11 +270,12 @@ impl ResourceKind for ListenerSpec {
     }
 
     fn compile(&self, context: &CompileContext<'_>) -> Option<ListenerTemplate> {
-        // `client_settings` compiles the fields that are bound to `_`.
+        // `client_settings` and `compile_tls` compile the fields that are bound to `_`.
         let Self {
             bind,
             protocol,
-            ref tls,
+            tls: _,
+            redirect_to_https,
             ref proxy_protocol,
             ref connections_per_client,
             ref routes,
@@ -327,10 +335,8 @@ impl ResourceKind for ListenerSpec {
             name: context.resource.name(),
             bind,
             protocol,
-            tls: match tls {
-                Some(spec) => Some(self.compile_tls(spec, context)?),
-                None => None,
-            },
+            redirect: redirect_to_https.and_then(|port| https_redirect(port, context)),
+            tls: self.compile_tls(context)?,
             proxy_protocol: proxy_protocol.as_ref().map(ProxyProtocolSpec::compile),
             connections_per_client: connections_per_client.as_ref().map(|it| it.compile()),
         })
@@ -364,127 +370,15 @@ impl ListenerSpec {
         }
     }
 
-    fn compile_tls(
-        &self,
-        tls: &ListenerTlsSpec,
-        context: &CompileContext<'_>,
-    ) -> Option<ListenerTls> {
+    /// `None` if a reference is unresolved, and `Some(None)` without TLS.
+    fn compile_tls(&self, context: &CompileContext<'_>) -> Option<Option<ListenerTls>> {
+        let Some(tls) = &self.tls else {
+            return Some(None);
+        };
         let defaults = CompiledDefaults::from_outputs(context.outputs);
         let directory = defaults.inherited.acme_directory.as_ref();
-        tls.fields().compile(self.is_http(), directory, context)
-    }
-}
-
-/// A compiled listener without the two parts that depend on the node: its IP address and its
-/// router.
-#[derive(Debug)]
-pub(crate) struct ListenerTemplate {
-    name: ResourceName,
-    bind: Bind,
-    protocol: Protocol,
-    tls: Option<ListenerTls>,
-    proxy_protocol: Option<ProxyProtocolPolicy>,
-    connections_per_client: Option<ClientConnections>,
-}
-
-impl ListenerTemplate {
-    pub(crate) fn filters(&self) -> &FilterList {
-        self.protocol.filters()
-    }
-
-    /// The listener on one node. `router` is called only for an HTTP listener.
-    pub(crate) fn for_node(
-        &self,
-        node: &TargetNode,
-        router: impl FnOnce() -> Arc<Router>,
-    ) -> Listener {
-        let mut protocol = self.protocol.clone();
-        if let Protocol::Http(http) = &mut protocol {
-            http.router = router();
-        }
-        Listener {
-            name: self.name.clone(),
-            bind: self.bind.resolve(node.proxy_ip),
-            is_any_family: self.bind.ip.is_none() && node.proxy_ip.is_unspecified(),
-            protocol,
-            tls: self.tls.clone(),
-            proxy_protocol: self.proxy_protocol.clone(),
-            connections_per_client: self.connections_per_client.clone(),
-        }
-    }
-}
-
-/// A compiled listener.
-#[derive(Debug, Clone)]
-pub struct Listener {
-    /// The listener's name.
-    pub name: ResourceName,
-    /// The address to bind, with the node's `--proxy-ip` filled in.
-    pub bind: SocketAddr,
-    /// Neither the config nor the node names an address, so it may serve both IP families.
-    pub is_any_family: bool,
-    /// The protocol and its settings.
-    pub protocol: Protocol,
-    /// TLS termination, if enabled.
-    pub tls: Option<ListenerTls>,
-    /// How PROXY protocol headers are accepted; `None` if they are not.
-    pub proxy_protocol: Option<ProxyProtocolPolicy>,
-    /// The limit on the connections of one client, if any.
-    pub connections_per_client: Option<ClientConnections>,
-}
-
-impl Listener {
-    /// The router of an HTTP listener.
-    pub fn router(&self) -> Option<&Arc<Router>> {
-        match &self.protocol {
-            Protocol::Http(http) => Some(&http.router),
-            Protocol::Tcp(_) | Protocol::Udp(_) | Protocol::TlsPassthrough(_) => None,
-        }
-    }
-
-    /// The issuer of the listener's managed certificates, if it has them.
-    pub fn issuer(&self) -> Option<&ListenerIssuer> {
-        self.tls.as_ref()?.issuer.as_ref()
-    }
-
-    /// Whether the listener serves the managed certificate of this issuer for `host`, which is
-    /// written as in the certificate.
-    pub fn needs_certificate(&self, issuer: &str, host: &str) -> bool {
-        let has_host = |router: &Arc<Router>| router.has_domain(&certified_domain(host));
-        self.issuer().is_some_and(|own| *own.id == *issuer) && self.router().is_some_and(has_host)
-    }
-
-    /// How many connections `peer` may have open, if that is limited.
-    pub fn connections_max(&self, peer: IpAddr, defaults: &Defaults) -> Option<u32> {
-        let max = self.connections_per_client.as_ref()?.max_for(peer)?;
-        match &self.protocol {
-            Protocol::Http(http) if http.clients.lists_proxy(peer, defaults) => None,
-            _ => Some(max),
-        }
-    }
-
-    /// The listener's own filters.
-    pub fn filters(&self) -> &FilterList {
-        self.protocol.filters()
-    }
-
-    /// Whether the listener binds a UDP port.
-    pub fn is_udp(&self) -> bool {
-        matches!(self.protocol, Protocol::Udp(_))
-    }
-
-    /// The protocol, for display.
-    pub fn protocol_description(&self) -> &'static str {
-        let is_optional = self.tls.as_ref().is_some_and(|tls| tls.is_optional);
-        match (&self.protocol, &self.tls) {
-            (Protocol::Http(_), Some(_)) if is_optional => "http, over TLS or plain",
-            (Protocol::Tcp(_), Some(_)) if is_optional => "tcp, over TLS or plain",
-            (Protocol::Http(_), None) => "http",
-            (Protocol::Http(_), Some(_)) => "http over TLS",
-            (Protocol::Tcp(_), None) => "tcp",
-            (Protocol::Tcp(_), Some(_)) => "tcp over TLS",
-            (Protocol::Udp(_), _) => "udp",
-            (Protocol::TlsPassthrough(_), _) => "TLS passthrough",
-        }
+        tls.fields()
+            .compile(self.is_http(), directory, context)
+            .map(Some)
     }
 }

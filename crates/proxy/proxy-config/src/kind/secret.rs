@@ -326,6 +326,22 @@ impl Resource {
         self
     }
 
+    /// This earlier version of a Secret, with whatever `current` has replaced since. It keeps the
+    /// values that `current` lacks, because the config of its time needs them.
+    #[must_use]
+    pub fn rotated_to(mut self, current: &Self) -> Self {
+        if let (Spec::Secret(own), Spec::Secret(held)) = (&mut self.spec, &current.spec) {
+            if own.certificate_chain.is_some() && held.certificate_chain.is_some()
+                || own.trusted_ca.is_some() && held.trusted_ca.is_some()
+            {
+                own.clone_from(held);
+            } else if !own.values.is_empty() {
+                own.values.extend(held.values.clone());
+            }
+        }
+        self
+    }
+
     /// Replaces this Secret's private key with that of `stored` if both have the same certificate,
     /// which has only one key. Any other resource is returned unchanged.
     #[must_use]

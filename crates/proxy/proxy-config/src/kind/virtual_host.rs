@@ -22,6 +22,7 @@ use super::{Kind, ResourceKind, Spec};
 use crate::kind::context::CompileContext;
 use crate::kind::defaults::file_scope;
 use crate::kind::dependency::{Claim, ClaimKey, Dependency};
+use crate::kind::filter::LOGIN_TYPES;
 use crate::kind::filter::{FilterKind, FilterSpec};
 use crate::kind::resource::{Metadata, Resource};
 use crate::kind::secret::header_dependencies;
@@ -29,9 +30,10 @@ use crate::policy::access_log::selection::LogSelection;
 use crate::policy::buffering::BufferingSpec;
 use crate::policy::error_pages::ErrorPageSpec;
 use crate::policy::headers::HeadersSpec;
+use crate::policy::redirect::RedirectSpec;
 use crate::policy::telemetry::{SamplingSpec, Telemetry};
 use crate::validation::Validator;
-use crate::value::host::Authority;
+use crate::value::host::{Authority, Domain};
 use crate::value::is_default;
 use crate::value::name::{Reference, ResourceName};
 use crate::value::path::EscapedSlashes;
@@ -47,7 +49,7 @@ use router::VirtualHost;
 pub struct VirtualHostSpec {
     /// The http listeners to attach to.
     ///
-    /// Default: all http listeners.
+    /// Default: all http listeners that have no `redirect_to_https`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listeners: Option<Vec<Reference>>,
     /// The hosts to serve: an exact name, `*.x` for all subdomains of x, `x.*` for all hosts that
@@ -280,6 +282,30 @@ impl VirtualHostSpec {
             names.any(|name| attaches(other, &name))
         })
     }
+}
+
+/// The virtual host that redirects every request of the listener in `context` to HTTPS on `port`.
+/// No resource can have its name.
+pub(crate) fn https_redirect(port: u16, context: &CompileContext<'_>) -> Option<Arc<VirtualHost>> {
+    let spec = RouteSpec {
+        redirect: Some(Box::new(RedirectSpec::to_https(port))),
+        // A login of the listener would ask for credentials before the redirect.
+        skip_filters: LOGIN_TYPES.iter().flat_map(|it| it.parse()).collect(),
+        ..RouteSpec::default()
+    };
+    let mut compiler = RouteCompiler::new(
+        Default::default(),
+        Default::default(),
+        Default::default(),
+        Telemetry::default(),
+        context,
+    );
+    let mut name = context.resource.name();
+    name.name = format!("{}+redirect", name.name).into();
+    let mut route = compiler.compile(0, &spec)?;
+    route.virtual_host = name.clone();
+    let routes = vec![(spec.matches.compile(), Arc::new(route))];
+    Some(Arc::new(VirtualHost::new(name, [Domain::Any], routes)))
 }
 
 /// An `oidc` filter sees its callback and its logout only on the routes that run it.

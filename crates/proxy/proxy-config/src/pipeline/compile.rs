@@ -6,6 +6,7 @@
 pub(crate) mod authorization;
 pub(crate) mod boundary;
 pub(crate) mod managed;
+mod plain_text;
 mod routers;
 mod secret_headers;
 mod services;

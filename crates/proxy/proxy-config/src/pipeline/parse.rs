@@ -3,6 +3,7 @@
 //! Each resource is validated on its own here. Rules between resources are in `link`.
 
 pub(crate) mod from_file;
+pub(crate) mod merge;
 pub(crate) mod put;
 #[cfg(test)]
 mod spelling_tests;
@@ -25,6 +26,7 @@ use crate::kind::{Kind, Spec};
 use crate::value::name::DEFAULT_NAMESPACE;
 use crate::value::secret::redact_error;
 use from_file::{ReadFile, Resolver};
+use merge::StoredValue;
 
 /// A longer name is invalid, and is not quoted in errors.
 const NAME_BYTES_REPORTED_MAX: usize = 64;
@@ -57,22 +59,25 @@ pub fn parse_sources<'a>(
     sources: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<Vec<Resource>, Vec<Diagnostic>> {
     let refusal = "`from_file` is not available here; use `skein apply -f FILE`, or write the text";
-    parse_manifests(sources, &|_, _| Err(refusal.to_owned()))
+    parse_manifests(sources, &|_, _| Err(refusal.to_owned()), &|_| None)
 }
 
-/// Like [`parse_sources`], with `read` for the files that Settings name in `from_file`.
+/// Like [`parse_sources`], with `read` for the files that Settings name in `from_file`. A document
+/// is merged into the value that `stored` returns for its resource.
 ///
 /// # Errors
 /// The diagnostics of all inputs.
 pub fn parse_manifests<'a>(
     sources: impl IntoIterator<Item = (&'a str, &'a str)>,
     read: ReadFile<'_>,
+    stored: StoredValue<'_>,
 ) -> Result<Vec<Resource>, Vec<Diagnostic>> {
     let mut resources = Vec::new();
     let (mut errors, mut limit) = (Errors::default(), ExpansionLimit::default());
     for (source, text) in sources {
         limit.add_input(text.len());
-        match with_root_cause(source, text, |text| read_source(source, text, read, limit)) {
+        let parse = |text: &str| read_source(source, text, read, stored, limit);
+        match with_root_cause(source, text, parse) {
             Ok((mut found, remaining)) => {
                 limit = remaining;
                 add_file_errors(&mut errors, source, text, &found);
@@ -147,6 +152,7 @@ fn read_source(
     source: &str,
     text: &str,
     read: ReadFile<'_>,
+    stored: StoredValue<'_>,
     mut limit: ExpansionLimit,
 ) -> Result<(Vec<Resource>, ExpansionLimit), Vec<Diagnostic>> {
     let reader = Reader::lenient(source);
@@ -163,6 +169,7 @@ fn read_source(
             errors.extend([reader.syntax(source, &error)]);
             continue;
         }
+        let document = merge::with_stored(document, stored);
         match reader.read(document, &format!("{source}: document {}", index + 1)) {
             Ok(resource) => {
                 errors.extend(resource.ignored_fields());

@@ -29,16 +29,24 @@ impl ConfigSet {
             && may_overlap(listener.nodes(), host.nodes())
     }
 
-    /// A team's listener serves a host of another namespace only if that names it. Each would
-    /// otherwise use the other: the host's filters could be bypassed, or the listener's headers be
-    /// read.
+    /// A listener that redirects to HTTPS serves a host only if that names it. So does a team's
+    /// listener for a host of another namespace. Each would otherwise use the other: the host's
+    /// filters could be bypassed, or the listener's headers be read.
     pub(crate) fn attaches(&self, host: &Resource, listener: &ResourceName) -> bool {
         let is_kept_apart = || {
-            *host.namespace() != listener.namespace
-                && matches!(&host.spec, Spec::VirtualHost(spec) if spec.listeners.is_none())
-                && self.restricts(&listener.namespace)
+            matches!(&host.spec, Spec::VirtualHost(spec) if spec.listeners.is_none())
+                && (self.redirects_to_https(listener)
+                    || (*host.namespace() != listener.namespace
+                        && self.restricts(&listener.namespace)))
         };
         attaches(host, listener) && !is_kept_apart()
+    }
+
+    /// Whether this listener has `redirect_to_https`.
+    pub(crate) fn redirects_to_https(&self, listener: &ResourceName) -> bool {
+        let (kind, name) = (Kind::Listener, listener.clone());
+        let spec = self.resource(&ResourceId { kind, name }).map(|it| &it.spec);
+        matches!(spec, Some(Spec::Listener(spec)) if spec.redirect_to_https.is_some())
     }
 
     /// This config as it is stored when it replaces `older`.

@@ -12,18 +12,20 @@ use crate::value::http::{HostPort, PathText};
 use crate::value::is_default;
 use crate::value::path::RequestPath;
 
-/// Envoy's default.
-const DEFAULT_STATUS: u16 = 301;
+const MOVED_PERMANENTLY: u16 = 301;
+/// Unlike a 301, it makes the client repeat the method and the body.
+const PERMANENT_REDIRECT: u16 = 308;
 const REDIRECT_STATUSES: [u16; 5] = [301, 302, 303, 307, 308];
 
 /// Redirects the client to a URL derived from the request's. At most one of the four path fields
 /// may be set.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RedirectSpec {
     /// The new scheme. When the scheme changes, the old one's default port (80 or 443) is dropped.
-    /// To redirect from http to https, attach the redirecting virtual host only to the plaintext
-    /// listener (`listeners`); otherwise TLS clients are redirected in a loop.
+    /// To redirect from http to https, use the Listener's `redirect_to_https`, or attach this virtual
+    /// host only to the plaintext listener (`listeners`); otherwise TLS clients are redirected in a
+    /// loop.
     ///
     /// Default: unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -65,7 +67,7 @@ pub struct RedirectSpec {
     pub path_template: Option<TemplateText>,
     /// The status: 301, 302, 303, 307 or 308.
     ///
-    /// Default: `301`.
+    /// Default: `301` for GET and HEAD, and `308` for other methods, so that they keep their body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<u16>,
     /// Drops the query.
@@ -86,6 +88,17 @@ pub enum Scheme {
 }
 
 impl RedirectSpec {
+    /// The redirect of a listener with `redirect_to_https: port`.
+    pub(crate) fn to_https(port: u16) -> Self {
+        Self {
+            scheme: Some(Scheme::Https),
+            port: (port != 443).then_some(port),
+            strip_port: port == 443,
+            code: Some(PERMANENT_REDIRECT),
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn validate(&self, matches: &MatchSpec, at: Validator<'_>) {
         let Self {
             scheme,
@@ -150,7 +163,8 @@ impl RedirectSpec {
             path_template,
         };
         Redirect {
-            status: code.unwrap_or(DEFAULT_STATUS),
+            status: code.unwrap_or(MOVED_PERMANENTLY),
+            other_status: code.unwrap_or(PERMANENT_REDIRECT),
             scheme: scheme.map(|scheme| match scheme {
                 Scheme::Http => "http",
                 Scheme::Https => "https",
@@ -180,8 +194,10 @@ pub struct RequestUrl<'a> {
 /// A compiled redirect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Redirect {
-    /// 301, 302, 303, 307 or 308.
+    /// The status for GET and HEAD: 301, 302, 303, 307 or 308.
     pub status: u16,
+    /// The status for all other methods.
+    pub other_status: u16,
     /// `http` or `https`; `None` keeps the request's scheme.
     pub scheme: Option<&'static str>,
     /// The host, with an optional port; `None` keeps the request's host.
@@ -197,6 +213,14 @@ pub struct Redirect {
 }
 
 impl Redirect {
+    /// The status of the response to a request with this method.
+    pub fn status_for(&self, method: &str) -> u16 {
+        match method {
+            "GET" | "HEAD" => self.status,
+            _ => self.other_status,
+        }
+    }
+
     /// The URL for the `Location` header. Bytes from the client that could end the header are
     /// percent-encoded.
     ///
@@ -245,6 +269,7 @@ mod tests {
 
     const REDIRECT: Redirect = Redirect {
         status: 301,
+        other_status: 308,
         scheme: None,
         host: None,
         port: None,

@@ -1,5 +1,6 @@
 //! The access that a change opens. Each case replaces one text in a config.
 
+mod cost;
 mod imported;
 mod properties;
 
@@ -176,6 +177,7 @@ fn everyday_changes_open_nothing() {
     let table = "
 END | {kind: VirtualHost, name: x, domains: [x.example], routes: [{to: shop}]}
 END | {kind: Service, name: fresh}
+END | {kind: VirtualHost, name: x, listeners: [web], domains: [docs.api.test], routes: [{to: docs}]}
 {to: shop}] | {match: {path_prefix: /blog}, to: blog}, {to: shop}]
 {to: api} | {match: {path: /up}, skip_filters: [jwt], respond: {status: 200}}, {to: api}
 /srv/shop/v1 | /srv/shop/v2
@@ -227,14 +229,67 @@ fn lifting_a_restriction_of_the_defaults_is_a_lost_protection() {
 }
 
 #[test]
-fn lifting_a_restriction_is_a_lost_protection_but_removing_the_entry_is_not() {
+fn lifting_a_restriction_opens_a_namespace_and_removing_the_entry_only_ends_its_grants() {
     let listed = set("{kind: Defaults, namespaces: [{name: shop, ports: [81]}]}");
     let lifted = set("{kind: Defaults, namespaces: [{name: shop, restricted: false}]}");
     let rows = opened(&listed, &lifted);
     assert!(rows.len() == 1 && rows[0].subject == "namespace shop" && !rows[0].is_grant);
     let removed = set("{kind: Defaults}").keeping_defaults_of(&listed);
-    assert!(opened(&listed, &removed).is_empty());
+    let rows = opened(&listed, &removed);
+    assert!(rows.len() == 1 && rows[0].subject == "Defaults namespaces[shop].ports");
     assert!(opened(&lifted, &listed).is_empty());
+}
+
+#[test]
+fn a_new_host_that_takes_over_from_a_login_loses_it() {
+    for (domain, old, new_domain, new) in [
+        (
+            "'*.a.test'",
+            "{service: app}",
+            "x.a.test",
+            "{service: app, port: http}",
+        ),
+        (
+            "'*.a.test'",
+            "'localhost:3000'",
+            "x.a.test",
+            "'127.0.0.1:3000'",
+        ),
+        ("a.test", "app", "'a.test:8443'", "other"),
+    ] {
+        let before = format!(
+            "{{kind: Listener, name: web, bind: ':8443', protocol: http}}\n---\n\
+             {{kind: VirtualHost, name: a, domains: [{domain}], filters: [{LOGIN}], \
+             routes: [to: {old}]}}"
+        );
+        let host =
+            format!("{{kind: VirtualHost, name: b, domains: [{new_domain}], routes: [to: {new}]}}");
+        let rows = opened(&set(&before), &set(&format!("{before}\n---\n{host}")));
+        assert!(rows.iter().any(|it| it.text.contains("a login")), "{new}");
+    }
+}
+
+#[test]
+fn removing_the_redirect_of_a_listener_is_a_lost_protection() {
+    let plain = "{kind: Listener, name: web, bind: ':80', protocol: http}";
+    let redirecting = set(&plain.replace('}', ", redirect_to_https: 443}"));
+    let rows = opened(&redirecting, &set(plain));
+    assert!(rows.len() == 1 && !rows[0].is_grant, "{rows:?}");
+    assert_eq!(opened(&set(plain), &redirecting), []);
+}
+
+#[test]
+fn each_removed_field_of_the_defaults_is_a_row() {
+    let before = set(
+        "{kind: Defaults, access_log: json, trusted_hops: 0, edition: v0.5, \
+                      acme: {email: a@example.com, profile: shortlived}}",
+    );
+    let after = set("{kind: Defaults, trusted_hops: 0, acme: {email: b@example.com}}");
+    let rows = opened(&before, &after);
+    let subjects = Vec::from_iter(rows.iter().map(|it| (it.subject.as_str(), it.is_grant)));
+    let expected = ["Defaults access_log", "Defaults acme.profile"].map(|it| (it, false));
+    assert_eq!(subjects, expected);
+    assert_eq!(opened(&after, &before), []);
 }
 
 #[test]

@@ -50,7 +50,7 @@ pub(super) fn compare(
     if !affects_all && affected.is_empty() {
         return Some(());
     }
-    let policies = Policies::new(before, after);
+    let (policies, was_restricted) = (Policies::new(before, after), restricts(before));
     for resource in after.of_kind(Kind::Service) {
         let (id, metadata) = (resource.id(), &resource.metadata);
         let has = |name| affected.contains(&(metadata.namespace.as_str(), name));
@@ -65,12 +65,22 @@ pub(super) fn compare(
             for port in new.declared_ports() {
                 if let Some(old) = old_ports.iter().find(|it| is_same_port(it, &port)) {
                     policies.logins(&id, old, &port, &examples, findings);
-                    policies.calls(&id, old, &port, &examples, findings)?;
+                    if was_restricted {
+                        policies.calls(&id, old, &port, &examples, findings)?;
+                    }
                 }
             }
         }
     }
     Some(())
+}
+
+/// Whether the config can deny a call.
+pub(super) fn restricts(set: &ConfigSet) -> bool {
+    let has = |kind| set.of_kind(kind).next().is_some();
+    has(Kind::Authorization)
+        || has(Kind::Segment)
+        || set.default_authorization() != ConfigSet::default().default_authorization()
 }
 
 fn is_same_port(old: &DeclaredPort, new: &DeclaredPort) -> bool {

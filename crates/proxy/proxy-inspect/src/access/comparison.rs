@@ -27,9 +27,12 @@ pub(super) struct Comparison<'a> {
     pub(super) former: Vec<Place<'a>>,
     /// The old site is deleted, so it matters only if its upstreams are still reached.
     pub(super) is_retired: bool,
-    pub(super) host: &'a str,
-    /// The start of each subject.
-    pub(super) label: &'a str,
+    /// Only a wildcard matched the host before. Its site too matters only if the new one reaches its
+    /// upstreams, or if it redirected to HTTPS.
+    pub(super) is_new_host: bool,
+    pub(super) host: String,
+    /// The domains that share the result. The first is the start of each subject.
+    pub(super) labels: Vec<String>,
 }
 
 /// The conditions that distinguish requests at some places.
@@ -116,6 +119,8 @@ struct Memo {
     /// By the indexes of the old and the new route.
     gaps: BTreeMap<(Option<usize>, usize), Vec<Gap>>,
     bounds: BTreeMap<(Option<usize>, usize), String>,
+    /// By the index of a new route, whether the old site reached one of its upstreams.
+    is_reached: BTreeMap<usize, bool>,
     /// The callers that each route now admits for the current path and method.
     admitted: BTreeSet<(usize, BTreeSet<String>)>,
 }
@@ -123,7 +128,7 @@ struct Memo {
 impl<'a> Comparison<'a> {
     /// Returns `None` at the limit of work.
     pub(super) fn run(&self, findings: &mut Findings) -> Option<()> {
-        let Some(scope) = self.scope() else {
+        let Some(scope) = self.may_open().then(|| self.scope()).flatten() else {
             return Some(());
         };
         let mut old = Criteria::of(self.old.into_iter().chain(self.former.iter().copied()));
@@ -197,9 +202,33 @@ impl<'a> Comparison<'a> {
         let regexes: usize = conditions.iter().copied().map(regex_count).sum();
         Some(Variants {
             methods: request_methods(&conditions, findings)?,
-            heads: heads(&routes, &rules, self.host, self.scheme(), findings)?,
+            heads: heads(&routes, &rules, &self.host, self.scheme(), findings)?,
             steps: 1 + (rules.len() + regexes) / CONDITIONS_PER_STEP,
         })
+    }
+
+    /// Whether anything was protected that a request could now reach. This routes no example.
+    fn may_open(&self) -> bool {
+        let new = self.new;
+        let upstreams = || new.site.upstream_names();
+        let old_matters = |old: Place<'a>| {
+            (old.restricts() || new.has_cors())
+                && (!self.is_new_host
+                    || upstreams().any(|it| old.site.reaches(it))
+                    || (!new.is_encrypted() && old.redirects_to_https(&self.host)))
+        };
+        let was_protected = |place: &Place<'a>| {
+            let mut all = (self.former.iter()).filter(|it| std::ptr::eq(it.site, place.site));
+            all.all(|it| it.may_lose_on(new, true))
+        };
+        let had_only_protected_ways = |upstream: &str| {
+            let sites = self.before.routes_to(upstream).map(|(site, _)| site);
+            let mut places = sites.flat_map(|it| self.before.places_of(it)).peekable();
+            places.peek().is_some() && places.all(|it| it.may_lose_on(new, false))
+        };
+        self.old.is_some_and(old_matters)
+            || self.former.iter().any(was_protected)
+            || upstreams().any(had_only_protected_ways)
     }
 
     /// The start of every path that the change can open; `None` if it can open none.
@@ -239,8 +268,7 @@ impl<'a> Comparison<'a> {
             .new
             .route(example)
             .filter(|it| it.denier(example).is_none())?;
-        let old = self.old.and_then(|it| it.route(example));
-        let old = old.filter(|_| !self.is_retired || self.keeps_upstream(new));
+        let old = self.old_way(new, example, memo);
         new.has_content(old).then_some(())?;
         let key = (old.map(|it| it.index), new.index);
         let known = memo.gaps.entry(key).or_insert_with(|| {
@@ -261,13 +289,13 @@ impl<'a> Comparison<'a> {
                 *gap = Gap::grant(gap.topic, format!("from {range}, {}", gap.text));
             }
         }
-        if example.is_plaintext() && old.is_some_and(|it| it.redirects_to_https(self.host)) {
+        if example.is_plaintext() && old.is_some_and(|it| it.redirects_to_https(&self.host)) {
             if example.path.starts_with(ACME_PATH) {
                 return None;
             }
             gaps.push(Gap::lost(
                 "tls",
-                "is now served without TLS, instead of a redirect to HTTPS",
+                "is now served without TLS, instead of a redirect to HTTPS (see listeners)",
             ));
         }
         let mut admission = old.and_then(|it| lifted_denial(it, new, example));
@@ -284,8 +312,13 @@ impl<'a> Comparison<'a> {
                 gaps.push(gap);
             }
         }
-        for gap in gaps {
-            let bounds = memo.bounds.entry(key).or_insert_with(|| bounds(old, new));
+        for mut gap in gaps {
+            match &self.labels[1..] {
+                [] => {}
+                [other] => gap.text += &format!(", also on {other}"),
+                others => gap.text += &format!(", also on {} other domains", others.len()),
+            }
+            let bounds = (memo.bounds.entry(key)).or_insert_with(|| bounds(old, new, &self.labels));
             let extent = format!("{bounds} {}", self.extent(new, example));
             findings.add(
                 &self.new.site.resource.id(),
@@ -296,6 +329,17 @@ impl<'a> Comparison<'a> {
             findings.spend(extent.len() / BYTES_PER_STEP)?;
         }
         Some(())
+    }
+
+    /// The way that the example took before, if its protections still matter for `new`.
+    fn old_way(&self, new: Way<'a>, example: &Example<'_>, memo: &mut Memo) -> Option<Way<'a>> {
+        let old = self.old?.route(example)?;
+        let is_reached = || new.upstreams().iter().any(|it| old.place.site.reaches(it));
+        let matters = (!self.is_retired || self.keeps_upstream(new))
+            && (!self.is_new_host
+                || old.redirects_to_https(&self.host)
+                || *memo.is_reached.entry(new.index).or_insert_with(is_reached));
+        matters.then_some(old)
     }
 
     fn scheme(&self) -> &'static str {
@@ -364,11 +408,7 @@ impl<'a> Comparison<'a> {
         }
         for (site, index) in self.before.routes_to(upstream) {
             findings.spend(1 + self.before.listeners.len() / CONDITIONS_PER_STEP)?;
-            for listener in self.before.listeners.iter().filter(|it| it.serves(site)) {
-                let place = Place {
-                    listener: Some(listener),
-                    site,
-                };
+            for place in self.before.places_of(site) {
                 lost = Some(Way { place, index }.lost_on(new, example, false)?);
             }
         }
@@ -383,7 +423,7 @@ impl<'a> Comparison<'a> {
             .map(|it| path_text(&it.conditions().path));
         format!(
             "{}{}",
-            self.label,
+            self.labels[0],
             paths.max_by_key(String::len).unwrap_or_default()
         )
     }
@@ -413,16 +453,16 @@ fn may_match(conditions: &Conditions, start: &[u8]) -> bool {
     own.starts_with(start) || start.starts_with(own)
 }
 
-/// A digest of the earlier routes and the rules that bound an opening. Its examples alone would be
+/// A digest of the domains, the earlier routes and the rules that bound an opening. Its examples alone would be
 /// the same whether `/a` is narrowed to `/a/b` or to `/a/c`.
-fn bounds<'a>(old: Option<Way<'a>>, new: Way<'a>) -> String {
+fn bounds<'a>(old: Option<Way<'a>>, new: Way<'a>, labels: &[String]) -> String {
     let heads = old
         .into_iter()
         .chain([new])
         .map(|it| head(&it.conditions().path));
     let start = heads.max_by_key(|it| it.len()).unwrap_or_default();
     let earlier = new.place.ways().take(new.index).map(Way::conditions);
-    let mut digest = Sha256::new();
+    let mut digest = Sha256::new_with_prefix(labels[1..].join(" "));
     for conditions in earlier.filter(|it| may_match(it, start.as_bytes())) {
         digest.update(format!("{conditions:#}\n"));
     }

@@ -1,9 +1,14 @@
-//! The mesh-wide protections in the Defaults: closed ports and files, and restricted namespaces.
+//! What the Defaults lose: closed ports and files, restricted namespaces, and any field at all,
+//! because each guide shows only its own part of them.
 
 use proxy_config::resource::{DefaultsSpec, Spec};
 use proxy_config::{ConfigSet, ResourceId};
+use serde_json::Value;
 
 use super::findings::{Findings, Gap};
+
+/// The start of the id of a row for a field that the Defaults lose.
+pub const REMOVED_FIELD: &str = "removed";
 
 pub(super) fn compare(before: &ConfigSet, after: &ConfigSet, findings: &mut Findings) {
     let id = ResourceId::defaults();
@@ -24,6 +29,46 @@ pub(super) fn compare(before: &ConfigSet, after: &ConfigSet, findings: &mut Find
                     Listeners serve the hosts of all namespaces";
         let gap = Gap::lost("restricted", text);
         findings.add(&id, &format!("namespace {name}"), gap, "");
+    }
+    let (old, new) = (fields(before), fields(after));
+    let mut removed = Vec::new();
+    add_missing(&old, &new, "", &mut removed);
+    // A namespace that is no longer restricted needs no grants.
+    for name in (before.restricted_namespaces()).filter(|it| !after.restricts(it)) {
+        removed.retain(|it| !it.starts_with(&format!("namespaces[{name}]")));
+    }
+    for path in removed {
+        let gap = Gap::lost(REMOVED_FIELD, "is removed");
+        findings.add(&id, &format!("Defaults {path}"), gap, "");
+    }
+}
+
+/// The fields that a write loses by omitting them. Those of a namespace are its grants.
+fn fields(set: &ConfigSet) -> Value {
+    let mut spec = spec(set).cloned().unwrap_or_default();
+    (spec.edition, spec.bind_ipv6, spec.links_leave_root) = (None, None, None);
+    let namespaces = std::mem::take(&mut spec.namespaces);
+    let mut fields = serde_json::to_value(spec).expect("the Defaults are plain data");
+    for entry in namespaces {
+        let grants = serde_json::to_value(&entry).expect("a grant is plain data");
+        let keys = grants.as_object().into_iter().flat_map(|it| it.keys());
+        for key in keys.filter(|it| !matches!(it.as_str(), "name" | "restricted")) {
+            fields[format!("namespaces[{}].{key}", entry.name)] = Value::Bool(true);
+        }
+    }
+    fields
+}
+
+/// Adds the paths of the fields that `old` has and `new` lacks.
+fn add_missing(old: &Value, new: &Value, prefix: &str, paths: &mut Vec<String>) {
+    let (Some(old), Some(new)) = (old.as_object(), new.as_object()) else {
+        return;
+    };
+    for (key, value) in old {
+        match new.get(key) {
+            Some(kept) => add_missing(value, kept, &format!("{prefix}{key}."), paths),
+            None => paths.push(format!("{prefix}{key}")),
+        }
     }
 }
 

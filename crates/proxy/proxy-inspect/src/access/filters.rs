@@ -2,6 +2,7 @@
 
 use std::iter::successors;
 
+use proxy_config::Conditions;
 use proxy_config::filter::FilterSpec;
 use proxy_config::filter::authorize::Rule;
 
@@ -35,6 +36,15 @@ impl Guard {
     pub(super) fn rules(&self) -> impl Iterator<Item = &Rule> {
         let rules = self.terms.allow.iter().flatten().chain(&self.terms.deny);
         rules.flat_map(|rule| successors(Some(rule), |it| it.unless.as_deref()))
+    }
+
+    /// Unlike the other filters, `cors` opens access by being added.
+    pub(super) fn is_cors(&self) -> bool {
+        self.type_name == "cors"
+    }
+
+    pub(super) fn reads_host(&self) -> bool {
+        self.rules().flat_map(|it| &it.request).any(reads_host)
     }
 
     pub(super) fn denies(&self, example: &Example<'_>) -> bool {
@@ -97,6 +107,13 @@ impl Guard {
     }
 }
 
+/// Whether the conditions test the request's host, or a header that a listener derives from it.
+pub(super) fn reads_host(conditions: &Conditions) -> bool {
+    let headers = conditions.headers.iter().map(|it| &*it.name);
+    let mut names = headers.chain(conditions.parts.iter().map(|it| it.name.as_str()));
+    names.any(|it| it.ends_with("host") || matches!(it, ":authority" | "forwarded"))
+}
+
 /// The topic of a filter that has become optional.
 pub(super) const OPTIONAL: &str = "optional";
 const CALLERS_LISTED_MAX: usize = 16;
@@ -142,8 +159,7 @@ pub(super) fn chain_gaps(
             )),
         }
     }
-    // Unlike the other filters, `cors` opens access by being added.
-    for guard in fresh.iter().filter(|it| it.type_name == "cors") {
+    for guard in fresh.iter().filter(|it| it.is_cors()) {
         gaps.extend(guard.gaps_since(&Terms::default()));
     }
     gaps

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 /// The most examples and rules that one analysis evaluates. At the limit, an opening reports that
 /// the rest was not examined.
-pub const STEPS_MAX: usize = 2_000_000;
+pub const STEPS_MAX: usize = 500_000;
 /// Checking this many conditions counts as one step.
 pub(super) const CONDITIONS_PER_STEP: usize = 32;
 const ID_SUBJECT_BYTES_MAX: usize = 40;
@@ -104,9 +104,16 @@ impl Findings {
         }
     }
 
-    pub(super) fn finish(mut self, after: &ConfigSet, changed: &[ResourceId]) -> Vec<Opening> {
+    /// What was not examined needs acceptance only if the old config `was_protected`.
+    pub(super) fn finish(
+        mut self,
+        after: &ConfigSet,
+        changed: &[ResourceId],
+        was_protected: impl FnOnce() -> bool,
+    ) -> Vec<Opening> {
         if let Some(first) = changed.first().filter(|_| self.steps > STEPS_MAX) {
             let text = "is too large, so the rest was not examined; apply it in parts";
+            let gap = Gap::lost("unexamined", text).granted_if(!was_protected());
             for id in changed
                 .iter()
                 .filter(|it| !matches!(it.kind, Kind::Secret | Kind::Settings))
@@ -116,7 +123,7 @@ impl Findings {
                     .map(|it| it.canonical_json())
                     .unwrap_or_default();
                 let extent = format!("{id} {}", String::from_utf8_lossy(&json));
-                self.add(first, "the change", Gap::lost("unexamined", text), &extent);
+                self.add(first, "the change", gap.clone(), &extent);
             }
         }
         let mut openings = Vec::new();

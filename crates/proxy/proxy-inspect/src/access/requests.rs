@@ -6,7 +6,9 @@ use std::sync::Arc;
 use model::NodeName;
 use proxy_config::analysis::{domains, service_of};
 use proxy_config::resource::NodeSelector;
-use proxy_config::{Authority, ConfigSet, Kind, Resource, ResourceId, Router, VirtualHost};
+use proxy_config::{
+    Authority, ConfigSet, Kind, Resource, ResourceId, Router, VirtualHost, split_host,
+};
 
 use super::comparison::Comparison;
 use super::findings::{CONDITIONS_PER_STEP, Findings};
@@ -28,11 +30,13 @@ pub(super) fn compare(
         return Some(());
     }
     let (old, new) = (Sites::new(before), Sites::new(after));
+    let services = after.of_kind(Kind::Service);
+    let default_routes = services.map(|it| (it.id(), Site::new(it, true))).collect();
     let change = Change {
         before,
-        after,
         old: &old,
         new: &new,
+        default_routes: &default_routes,
     };
     let versions = changed
         .iter()
@@ -49,9 +53,43 @@ pub(super) fn compare(
             }
         }
     }
-    hosts
-        .into_iter()
-        .try_for_each(|it| change.host(it, findings))
+    let mut comparisons = BTreeMap::new();
+    for authority in hosts {
+        change.add_host(authority, &mut comparisons, findings)?;
+    }
+    comparisons.values().try_for_each(|it| it.run(findings))
+}
+
+/// What the result of a comparison depends on. Domains for which this is equal share one.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Inputs {
+    old: Option<PlaceId>,
+    new: PlaceId,
+    former: Vec<PlaceId>,
+    is_retired: bool,
+    is_new_host: bool,
+    /// Set if a route or a rule tests it.
+    host: Option<String>,
+}
+
+/// A listener and a site.
+type PlaceId = (Option<ResourceId>, ResourceId);
+
+impl Inputs {
+    fn of(comparison: &Comparison<'_>) -> Self {
+        let Comparison {
+            old, new, former, ..
+        } = comparison;
+        let mut places = old.iter().chain([new]).chain(former);
+        Self {
+            old: old.map(key),
+            new: key(*new),
+            former: former.iter().copied().map(key).collect(),
+            is_retired: comparison.is_retired,
+            is_new_host: comparison.is_new_host,
+            host: (places.any(|it| it.reads_host())).then(|| comparison.host.clone()),
+        }
+    }
 }
 
 fn routes_alike(old: &Entrance<'_>, new: &Entrance<'_>) -> bool {
@@ -59,11 +97,12 @@ fn routes_alike(old: &Entrance<'_>, new: &Entrance<'_>) -> bool {
     (a.bind, a.protocol, &a.to, &a.routes) == (b.bind, b.protocol, &b.to, &b.routes)
         && old.resource.id() == new.resource.id()
         && old.resource.nodes() == new.resource.nodes()
+        && a.redirect_to_https == b.redirect_to_https
         && old.guards == new.guards
         && old.has_grpc_web() == new.has_grpc_web()
 }
 
-fn key(place: Place<'_>) -> (Option<ResourceId>, ResourceId) {
+fn key(place: Place<'_>) -> PlaceId {
     let listener = place.listener.map(|it| it.resource.id());
     (listener, place.site.resource.id())
 }
@@ -74,9 +113,10 @@ fn lists(site: &Site<'_>, authority: &Authority) -> bool {
 
 struct Change<'a> {
     before: &'a ConfigSet,
-    after: &'a ConfigSet,
     old: &'a Sites<'a>,
     new: &'a Sites<'a>,
+    /// What serves the calls to each Service if no virtual host does.
+    default_routes: &'a BTreeMap<ResourceId, Site<'a>>,
 }
 
 impl<'a> Change<'a> {
@@ -118,8 +158,9 @@ impl<'a> Change<'a> {
                 new,
                 former: Vec::new(),
                 is_retired: false,
-                host: "",
-                label: &label,
+                is_new_host: false,
+                host: String::new(),
+                labels: vec![label.clone()],
             }
             .run(findings)?;
         }
@@ -127,22 +168,20 @@ impl<'a> Change<'a> {
     }
 
     fn former_places(&self, sites: &[&'a Site<'a>], authority: &Authority) -> Vec<Place<'a>> {
-        let mut places = Vec::new();
-        for &site in sites.iter().filter(|it| lists(it, authority)) {
-            let serving = self.old.listeners.iter().filter(|it| it.serves(site));
-            places.extend(serving.map(|it| Place {
-                listener: Some(it),
-                site,
-            }));
-        }
-        places
+        let listing = sites.iter().filter(|it| lists(it, authority));
+        listing.flat_map(|it| self.old.places_of(it)).collect()
     }
 
     fn http_listeners(&self) -> impl Iterator<Item = &'a Entrance<'a>> {
         self.new.listeners.iter().filter(|it| it.spec.is_http())
     }
 
-    fn host(&self, authority: &Authority, findings: &mut Findings) -> Option<()> {
+    fn add_host(
+        &self,
+        authority: &Authority,
+        comparisons: &mut BTreeMap<Inputs, Comparison<'a>>,
+        findings: &mut Findings,
+    ) -> Option<()> {
         let label = authority.to_string();
         let host = label.replace('*', "any-host");
         let (old, new) = (self.old.matching(&host), self.new.matching(&host));
@@ -150,15 +189,16 @@ impl<'a> Change<'a> {
             kind: Kind::Service,
             name,
         });
-        let default_route = service
-            .and_then(|id| self.after.resource(&id))
-            .map(|it| Site::new(it, true));
+        let default_route = service.and_then(|id| self.default_routes.get(&id));
         let listeners: Vec<Option<&Entrance<'_>>> = match default_route {
             Some(_) => vec![None],
             None => self.http_listeners().map(Some).collect(),
         };
         let former = self.former_places(&old, authority);
         let is_retired = default_route.is_none() && !new.iter().any(|it| lists(it, authority));
+        let mut old_domains = old.iter().flat_map(|it| domains(it.resource));
+        let is_new_host =
+            default_route.is_none() && old_domains.all(|it| it.domain != authority.domain);
         let wildcards = self.old.wildcard_count() + self.new.wildcard_count();
         findings.spend((wildcards + listeners.len() * new.len()) / CONDITIONS_PER_STEP)?;
         for listener in listeners {
@@ -171,7 +211,6 @@ impl<'a> Change<'a> {
                 .copied()
                 .chain(listener)
                 .map(|it| it.resource);
-            let mut seen = BTreeSet::new();
             for node in nodes(
                 old.iter()
                     .chain(&new)
@@ -179,7 +218,7 @@ impl<'a> Change<'a> {
                     .chain(entrances),
             ) {
                 findings.spend(1 + (old.len() + new.len()) / CONDITIONS_PER_STEP)?;
-                let fallback = default_route.as_ref().map(|site| Place {
+                let fallback = default_route.map(|site| Place {
                     listener: None,
                     site,
                 });
@@ -192,17 +231,20 @@ impl<'a> Change<'a> {
                         .find_map(|it| node.place(Some(*it), &old, &host)),
                     None => node.place(None, &old, &host),
                 };
-                if seen.insert((old.map(key), key(new))) {
-                    Comparison {
-                        before: self.old,
-                        old,
-                        new,
-                        former: former.clone(),
-                        is_retired,
-                        host: &host,
-                        label: &label,
-                    }
-                    .run(findings)?;
+                let comparison = Comparison {
+                    before: self.old,
+                    old,
+                    new,
+                    former: former.clone(),
+                    is_retired,
+                    is_new_host,
+                    host: host.clone(),
+                    labels: Vec::new(),
+                };
+                let shared = comparisons.entry(Inputs::of(&comparison));
+                let labels = &mut shared.or_insert(comparison).labels;
+                if labels.last() != Some(&label) {
+                    labels.push(label.clone());
                 }
             }
         }
@@ -243,8 +285,10 @@ impl Node {
                     self.has(it.resource) && it.serves(site)
                 })
         });
+        let (name, port) = split_host(host).ok()?;
         let router = Router::new(attached.map(|it| {
-            let domains = domains(it.resource).iter().cloned();
+            let all = domains(it.resource).iter();
+            let domains = all.filter(|it| it.matches(&name, port)).cloned();
             Arc::new(VirtualHost::new(it.resource.name(), domains, Vec::new()))
         }));
         let name = router.virtual_host(host)?.name();

@@ -8,10 +8,13 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 use proxy_config::analysis::{RouteTable, domains, is_service_host};
 use proxy_config::filter::FilterSpec;
-use proxy_config::resource::{FilesSpec, ListenerSpec, RouteSpec, Spec, Targets, VirtualHostSpec};
+use proxy_config::resource::{
+    FilesSpec, ListenerSpec, RouteSpec, Scheme, Spec, Targets, VirtualHostSpec,
+};
 use proxy_config::{Conditions, ConfigSet, Domain, Kind, RequestPath, Resource, split_host};
 
-use super::filters::Guard;
+use super::filters::{Guard, reads_host};
+use super::transport::{is_encrypted, is_loopback, needs_certificate};
 
 pub(super) struct Sites<'a> {
     pub(super) listeners: Vec<Entrance<'a>>,
@@ -61,6 +64,7 @@ pub(super) struct Site<'a> {
     pub(super) resource: &'a Resource,
     /// It routes service calls, and attaches to no listener.
     pub(super) is_internal: bool,
+    restricts: OnceCell<bool>,
     routes: OnceCell<Box<Routes>>,
     /// The indexes of the routes that lead to each upstream.
     by_upstream: OnceCell<BTreeMap<String, Vec<usize>>>,
@@ -69,6 +73,9 @@ pub(super) struct Site<'a> {
 pub(super) struct Routes {
     pub(super) table: RouteTable,
     pub(super) has_grpc_web: bool,
+    pub(super) has_cors: bool,
+    /// Whether a route or one of its rules may treat the site's domains differently.
+    pub(super) reads_host: bool,
     /// The indexes of the routes with `client_ips`.
     pub(super) limited: Vec<usize>,
     pub(super) shared_guards: Vec<Guard>,
@@ -129,6 +136,13 @@ impl<'a> Sites<'a> {
                     .any(|it| it.matches(&name, port))
             })
             .collect()
+    }
+
+    /// Whether any listener or site protects anything.
+    pub(super) fn restricts(&self) -> bool {
+        let protects =
+            |it: &Entrance<'_>| it.restricts() || is_loopback(it.spec) || is_encrypted(it.spec);
+        self.listeners.iter().any(protects) || self.all.iter().any(Site::restricts)
     }
 
     /// How many sites [`Self::matching`] checks for every host.
@@ -192,6 +206,22 @@ impl<'a> Sites<'a> {
     }
 }
 
+/// An upstream without what may differ for the same application: the port of a Service, and the
+/// spelling of loopback.
+fn application(upstream: &str) -> &str {
+    match upstream.rsplit_once(':') {
+        Some((service, _)) if upstream.starts_with("Service/") => service,
+        Some((host, port))
+            if ["localhost", "127.0.0.1", "[::1]"]
+                .iter()
+                .any(|it| host.ends_with(it)) =>
+        {
+            port
+        }
+        _ => upstream,
+    }
+}
+
 /// Whether two upstreams are the same, or one is a directory within the other.
 pub(super) fn overlaps(a: &str, b: &str) -> bool {
     a == b || (a.starts_with('/') && (a.starts_with(b) || b.starts_with(a)))
@@ -206,6 +236,11 @@ fn translates_grpc_web(shared: &[FilterSpec], route: &RouteSpec) -> bool {
 }
 
 impl Entrance<'_> {
+    /// Whether it may turn a client away.
+    pub(super) fn restricts(&self) -> bool {
+        !self.guards.is_empty() || needs_certificate(self.spec)
+    }
+
     pub(super) fn has_grpc_web(&self) -> bool {
         self.spec.filters.iter().any(|it| it.grpc_web.is_some())
     }
@@ -221,6 +256,7 @@ impl<'a> Site<'a> {
         Self {
             resource,
             is_internal,
+            restricts: OnceCell::new(),
             routes: OnceCell::new(),
             by_upstream: OnceCell::new(),
         }
@@ -234,12 +270,30 @@ impl<'a> Site<'a> {
         }
     }
 
+    /// Whether it may keep a request from an upstream or a file. This compiles no route.
+    pub(super) fn restricts(&self) -> bool {
+        let has_guard = |filters: &[FilterSpec]| !Guard::all(filters).is_empty();
+        let restricts = |route: &RouteSpec| {
+            route.matches.client_ips.is_some()
+                || route.files.is_some()
+                || (route.respond.iter()).any(|it| matches!(it.status, 401 | 403 | 404))
+                || (route.redirect.iter()).any(|it| it.scheme == Some(Scheme::Https))
+                || has_guard(&route.filters)
+        };
+        *self.restricts.get_or_init(|| match &self.resource.spec {
+            Spec::VirtualHost(it) => has_guard(&it.filters) || it.routes.iter().any(restricts),
+            _ => false,
+        })
+    }
+
     pub(super) fn routes(&self) -> &Routes {
         self.routes.get_or_init(|| {
             let Spec::VirtualHost(spec) = &self.resource.spec else {
                 return Box::new(Routes {
                     table: RouteTable::new(vec![Conditions::default()]),
                     has_grpc_web: false,
+                    has_cors: false,
+                    reads_host: false,
                     limited: Vec::new(),
                     shared_guards: Vec::new(),
                     guards: vec![Vec::new()],
@@ -259,14 +313,23 @@ impl<'a> Site<'a> {
                 buffering: _,
                 expect: _,
             } = spec;
+            let table = RouteTable::new(routes.iter().map(|it| it.matches.compile()).collect());
+            let shared_guards = Guard::all(filters);
+            let guards = Vec::from_iter(routes.iter().map(|it| Guard::all(&it.filters)));
+            let all_guards = || shared_guards.iter().chain(guards.iter().flatten());
+            let mut redirects = routes.iter().filter_map(|it| it.redirect.as_ref());
             Box::new(Routes {
-                table: RouteTable::new(routes.iter().map(|it| it.matches.compile()).collect()),
                 has_grpc_web: routes.iter().any(|it| translates_grpc_web(filters, it)),
+                has_cors: all_guards().any(Guard::is_cors),
+                reads_host: all_guards().any(Guard::reads_host)
+                    || table.conditions().iter().any(reads_host)
+                    || redirects.any(|it| it.host.is_some()),
                 limited: (0..routes.len())
                     .filter(|at| routes[*at].matches.client_ips.is_some())
                     .collect(),
-                shared_guards: Guard::all(filters),
-                guards: routes.iter().map(|it| Guard::all(&it.filters)).collect(),
+                table,
+                shared_guards,
+                guards,
                 upstreams: self.upstreams(),
             })
         })
@@ -290,7 +353,22 @@ impl<'a> Site<'a> {
 
     /// The indexes of the routes to a Cluster or Service.
     fn routes_to(&self, upstream: &str) -> Option<&Vec<usize>> {
-        let index = self.by_upstream.get_or_init(|| {
+        self.by_upstream().get(upstream)
+    }
+
+    /// Each of its upstreams, once.
+    pub(super) fn upstream_names(&self) -> impl Iterator<Item = &str> {
+        self.by_upstream().keys().map(String::as_str)
+    }
+
+    /// Whether any of its routes may lead to the same application or files as `upstream`.
+    pub(super) fn reaches(&self, upstream: &str) -> bool {
+        self.upstream_names()
+            .any(|it| overlaps(it, upstream) || application(it) == application(upstream))
+    }
+
+    fn by_upstream(&self) -> &BTreeMap<String, Vec<usize>> {
+        self.by_upstream.get_or_init(|| {
             let mut index = BTreeMap::<String, Vec<usize>>::new();
             for (route, names) in self.upstreams().into_iter().enumerate() {
                 for name in names {
@@ -298,8 +376,7 @@ impl<'a> Site<'a> {
                 }
             }
             index
-        });
-        index.get(upstream)
+        })
     }
 
     /// For each route, the names of its Clusters and Services, and its directory.

@@ -144,6 +144,7 @@ fn listener_gaps(old: &ListenerSpec, new: &ListenerSpec) -> Vec<Gap> {
         bind,
         protocol: _,
         tls,
+        redirect_to_https,
         proxy_protocol: _,
         connections_per_client: _,
         routes: _,
@@ -184,6 +185,9 @@ fn listener_gaps(old: &ListenerSpec, new: &ListenerSpec) -> Vec<Gap> {
             "no longer uses TLS"
         };
         gaps.push(Gap::lost("tls", text));
+    }
+    if old.redirect_to_https.is_some() && redirect_to_https.is_none() && tls.is_none() {
+        gaps.push(Gap::lost("tls", "no longer redirects to HTTPS"));
     }
     if needs_certificate(old) && !needs_certificate(new) {
         gaps.push(Gap::lost(

@@ -9,7 +9,7 @@ use proxy_config::{Conditions, PathCondition};
 use super::examples::Example;
 use super::filters::{Guard, chain_gaps, header_gaps};
 use super::findings::Gap;
-use super::sites::{Entrance, Routes, Site, directory, overlaps};
+use super::sites::{Entrance, Routes, Site, Sites, directory, overlaps};
 use super::transport::{is_encrypted, is_loopback, needs_certificate};
 
 /// A site on one listener. Service calls have no listener.
@@ -23,6 +23,17 @@ pub(super) struct Place<'a> {
 pub(super) struct Way<'a> {
     pub(super) place: Place<'a>,
     pub(super) index: usize,
+}
+
+impl<'a> Sites<'a> {
+    /// The site on each listener that serves it.
+    pub(super) fn places_of(&'a self, site: &'a Site<'a>) -> impl Iterator<Item = Place<'a>> {
+        let serving = self.listeners.iter().filter(move |it| it.serves(site));
+        serving.map(move |it| Place {
+            listener: Some(it),
+            site,
+        })
+    }
 }
 
 impl<'a> Place<'a> {
@@ -53,6 +64,30 @@ impl<'a> Place<'a> {
 
     pub(super) fn is_encrypted(self) -> bool {
         self.listener.is_some_and(|it| is_encrypted(it.spec))
+    }
+
+    /// Whether a route, a filter or the listener may keep a request from an upstream or a file.
+    pub(super) fn restricts(self) -> bool {
+        self.listener.is_some_and(Entrance::restricts) || self.site.restricts()
+    }
+
+    /// False only if [`Way::lost_on`] finds nothing for any two of their ways.
+    pub(super) fn may_lose_on(self, new: Self, is_same_site: bool) -> bool {
+        self.restricts()
+            || (self.is_loopback() && !new.is_loopback())
+            || (is_same_site && self.is_encrypted() && !new.is_encrypted())
+    }
+
+    pub(super) fn has_cors(self) -> bool {
+        self.routes().has_cors || self.inherited().any(Guard::is_cors)
+    }
+
+    pub(super) fn reads_host(self) -> bool {
+        self.routes().reads_host || self.inherited().any(Guard::reads_host)
+    }
+
+    pub(super) fn redirects_to_https(self, host: &str) -> bool {
+        self.ways().any(|it| it.redirects_to_https(host))
     }
 
     fn is_loopback(self) -> bool {

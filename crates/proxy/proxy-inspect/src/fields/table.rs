@@ -54,7 +54,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
     (
         Class::Replayed,
         "Defaults: max_request_body max_head_size bind_ipv6 links_leave_root
-        Listener: kind routes to sni_domains
+        Listener: kind routes to sni_domains redirect_to_https
         TlsRouteSpec: match to
         TlsMatchSpec: server_names alpn
         VirtualHost: kind listeners domains routes

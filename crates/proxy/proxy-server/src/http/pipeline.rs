@@ -350,8 +350,9 @@ fn route_action<'a>(
         path: &target.path,
         query: target.query.strip_prefix('?').unwrap_or_default(),
     });
+    let status = redirect.status_for(context.received.method.as_str());
     Err(match location {
-        Ok(location) => LocalReply::redirect(redirect.status, &location),
+        Ok(location) => LocalReply::redirect(status, &location),
         Err(_) => LocalReply::error(ReplyReason::InvalidRewrite),
     })
 }

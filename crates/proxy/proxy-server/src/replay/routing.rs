@@ -289,7 +289,7 @@ fn act<'a>(
                 query: "",
             };
             Ok(End::Redirect {
-                status: redirect.status,
+                status: redirect.status_for(request.view.method),
                 location: redirect.location(&url).map_err(invalid)?,
             })
         }

@@ -381,7 +381,8 @@ fn an_upload_is_judged_by_its_size_its_wait_and_its_method() {
         to: app, max_request_body: 2KiB => Unknown 100
         to: app, timeout: 1s => Fails 100 times out
         to: app, timeout: 3s => Unknown 100
-        match: {path: /}, redirect: {path: /x}}, {to: app => Fails 100 redirect 301 to http://a/x, which loses the method";
+        match: {path: /}, redirect: {path: /x}}, {to: app => Unknown 100 redirect 308 to http://a/x, if
+        match: {path: /}, redirect: {path: /x, code: 301}}, {to: app => Fails 100 redirect 301 to http://a/x, which loses the method";
     check(&shape, BASE, "to: app", cases);
 }
 

@@ -415,6 +415,14 @@ async fn every_example_meets_its_expectations() {
         }
         for listener in example.of_kind("Listener") {
             match listener["protocol"].as_str().unwrap() {
+                "http" if listener["redirect_to_https"].is_number() => {
+                    let request =
+                        "POST /a?b HTTP/1.1\r\nhost: new.test\r\ncontent-length: 0\r\n\r\n";
+                    let response = example.send(listener, "new.test", request).await;
+                    let url = format!("https://new.test:{}/a?b", listener["redirect_to_https"]);
+                    assert_eq!(response.status, 308);
+                    assert_eq!(response.header("location"), [url]);
+                }
                 "http" => assert!(
                     covered.contains(&address(listener)),
                     "{name}: no expectation covers {listener}"

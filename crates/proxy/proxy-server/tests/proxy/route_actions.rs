@@ -15,6 +15,16 @@ fn routes(yaml: &str, backend: &Backend) -> String {
 }
 
 #[tokio::test(flavor = "local", start_paused = true)]
+async fn a_redirected_post_keeps_its_method() {
+    let backend = Backend::with_body("ok").await;
+    let proxy = TestProxy::start(&routes("- redirect: { scheme: https }", &backend)).await;
+    let mut client = proxy.connect().await;
+    let request = "POST /order HTTP/1.1\r\nhost: h\r\ncontent-length: 1\r\n\r\n1";
+    client.send(request).await;
+    assert_eq!(client.response().await.status, 308);
+}
+
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn redirects_never_reach_an_upstream() {
     let backend = Backend::with_body("ok").await;
     let yaml = "

@@ -1,21 +1,29 @@
 //! Plans a rollback of the keys that its caller controls.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use control_api::change::RollbackRequest;
 use model::ConfigRevision;
 use node_config::history::{self, Access, Delivery, Difference, Origin, Version};
 use node_config::kept::Kept;
 use node_config::migration;
 use node_config::staging::{gate, record};
+use proxy_config::{Kind, parse_value};
 use store_mvcc::Image;
 use tonic::Status;
 
 use crate::control::plan::{Plan, describe, refused};
+use crate::control::verdict::Acceptance;
 
-/// Restores the config of `target`, or undoes the last change.
+/// Restores the config of the requested version, or undoes the last change. That undo restores
+/// exactly what ran before, and needs no acceptance.
 pub(super) fn plan(
     image: &Image,
     access: &Access<'_>,
-    target: Option<ConfigRevision>,
+    request: &RollbackRequest,
 ) -> Result<Plan, Status> {
+    let target = request.version.map(ConfigRevision);
     let active = record::current(image).map(|current| current.version());
     let own = active.filter(|version| concerns(access, *version));
     let is_last = |version: &ConfigRevision| {
@@ -59,6 +67,17 @@ pub(super) fn plan(
     for difference in &mut differences {
         difference.after = kept.value(&difference.key, difference.after.take());
     }
+    // A roll-out that was undone, and the version that undid it, have changed nothing.
+    let undone = record::all(image).filter(|it| it.change.version > restored.0);
+    let undone = undone.filter_map(|it| Some([it.change.version, it.reverted_in?]));
+    let void = BTreeSet::from_iter(undone.flatten().map(ConfigRevision));
+    let later =
+        history::versions(image).filter(|it| it.number > restored && !void.contains(&it.number));
+    let is_undo = target.is_none() || later.filter(|it| is_change(access, it)).count() <= 1;
+    let mut kept_secrets = Vec::new();
+    if !is_undo {
+        kept_secrets = keep_rotated(&mut differences, &request.restored_secrets)?;
+    }
     differences.retain(|it| it.before != it.after);
     Ok(Plan {
         ops: history::operations(&differences),
@@ -67,8 +86,53 @@ pub(super) fn plan(
         ends_rollout,
         restored: Some(restored),
         delivery: Some(delivery),
+        acceptance: (!is_undo).then(|| Acceptance {
+            all: request.accept_impact,
+            ids: request.accepted.iter().cloned().collect(),
+        }),
+        kept_secrets,
         ..Plan::default()
     })
+}
+
+/// Keeps the current values of the Secrets that are not in `restored`, because an earlier one may
+/// have leaked. Returns the names of those Secrets.
+fn keep_rotated(
+    differences: &mut [Difference],
+    restored: &[String],
+) -> Result<Vec<String>, Status> {
+    let (mut kept, mut unmatched) = (Vec::new(), BTreeSet::from_iter(restored));
+    for difference in differences {
+        let Some(id) = difference.id().filter(|id| id.kind == Kind::Secret) else {
+            continue;
+        };
+        let parse = |value: &Option<Bytes>| parse_value(&id.key(), value.as_ref()?).ok();
+        let name = id.name.to_string();
+        if !unmatched.remove(&name)
+            && let Some((current, old)) = parse(&difference.before).zip(parse(&difference.after))
+        {
+            let old = old.with_key_of(&current).with_values_of(&current);
+            let rotated = old.clone().rotated_to(&current);
+            if rotated != old {
+                kept.push(name);
+            }
+            difference.after = Some(rotated.canonical_json().into());
+        }
+    }
+    match unmatched.first() {
+        Some(name) => Err(refused(&format!(
+            "--restore-secret: this rollback changes no Secret `{name}`; write NAME or \
+             NAMESPACE/NAME, as `--dry-run` shows it"
+        ))),
+        None => Ok(kept),
+    }
+}
+
+/// One that only ended a roll-out has nothing to undo, and neither has the migration.
+fn is_change(access: &Access<'_>, version: &Version) -> bool {
+    version.resource_count > 0
+        && version.origin != Origin::Migration
+        && concerns(access, version.number)
 }
 
 fn concerns(access: &Access<'_>, version: ConfigRevision) -> bool {
@@ -108,13 +172,9 @@ fn undoes_one_write(image: &Image, access: &Access<'_>, target: ConfigRevision) 
     })
 }
 
-/// The newest version that changed a resource. One that only ended a roll-out has nothing to undo,
-/// and neither has the migration.
+/// The newest version that changed a resource.
 fn last_change(image: &Image, access: &Access<'_>) -> Result<ConfigRevision, Status> {
-    let is_change = |it: &Version| {
-        it.resource_count > 0 && it.origin != Origin::Migration && concerns(access, it.number)
-    };
-    let last = history::versions(image).rfind(is_change);
+    let last = history::versions(image).rfind(|it| is_change(access, it));
     let missing = || Status::not_found("skein: the history has no change to undo");
     let last = last.ok_or_else(missing)?.number;
     // Undoing the end of a failed roll-out would send its version to all nodes at once.

@@ -58,15 +58,11 @@ impl Proposals for ProposalService {
             .apply_change(call, request.if_revision, Some(assessor));
         let mut written = applying.await?;
         let assessed = std::mem::take(&mut written.assessed);
-        let impact = assessed
-            .verdict
-            .as_ref()
-            .map(|verdict| serde_json::to_vec(&verdict.impact).expect("an impact is plain data"));
         Ok(Response::new(pb::SubmitResponse {
             warnings: std::mem::take(&mut written.warnings),
             change: Some(written.into()),
             refused: assessed.is_refused(),
-            impact: impact.unwrap_or_default().into(),
+            impact: assessed.impact_json(),
         }))
     }
 }

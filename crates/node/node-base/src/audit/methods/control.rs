@@ -13,6 +13,16 @@ use tonic::metadata::MetadataValue;
 use super::read;
 use crate::audit::entry::{list, text};
 
+fn rollback(request: change::RollbackRequest) -> Value {
+    let texts = |all: Vec<String>| (!all.is_empty()).then(|| list(all, |it| text(it).into()));
+    json!({
+        "version": request.version,
+        "accept": texts(request.accepted),
+        "accept_impact": request.accept_impact.then_some(true),
+        "restored_secrets": texts(request.restored_secrets),
+    })
+}
+
 pub(super) fn config(action: &str, request: Bytes, succeeded: bool) -> Option<Value> {
     match action {
         "Config/Apply" => read(request, |it: v1::ApplyRequest| {
@@ -28,13 +38,11 @@ pub(super) fn config(action: &str, request: Bytes, succeeded: bool) -> Option<Va
             target
         }),
         "Namespaces/Rollback" => read(request, |it: change::NamespaceRollbackRequest| {
-            let version = it.request.and_then(|it| it.version);
-            json!({ "namespace": text(it.namespace), "version": version })
+            let mut target = rollback(it.request.unwrap_or_default());
+            target["namespace"] = json!(text(it.namespace));
+            target
         }),
-        "Changes/Rollback" => read(
-            request,
-            |it: change::RollbackRequest| json!({ "version": it.version }),
-        ),
+        "Changes/Rollback" => read(request, rollback),
         "Rollouts/Steer" => read(
             request,
             |it: change::SteerRequest| json!({ "step": it.action().as_str_name().strip_prefix("STEER_ACTION_") }),

@@ -18,6 +18,7 @@ pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
         bind: _,
         protocol,
         tls,
+        redirect_to_https: _,
         proxy_protocol,
         connections_per_client,
         routes,
@@ -49,6 +50,7 @@ pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
     if let Some(tls) = tls {
         tls.fields().validate(spec.is_http(), at.field("tls"));
     }
+    validate_redirect(spec, at.field("redirect_to_https"));
     at.field("headers").reject_if(
         !spec.is_http() && *headers != HeadersSpec::default(),
         "applies only to http listeners; remove it",
@@ -78,6 +80,16 @@ pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
         );
     }
     validate_protocol(spec, at);
+}
+
+fn validate_redirect(spec: &ListenerSpec, at: Validator<'_>) {
+    if let Some(port) = spec.redirect_to_https {
+        at.reject_if(port == 0, "invalid port; set that of HTTPS, such as 443");
+        at.reject_if(
+            !spec.is_http() || spec.tls.is_some(),
+            "applies only to http listeners without `tls`; remove it",
+        );
+    }
 }
 
 fn validate_connection_filters(filters: &[FilterSpec], at: Validator<'_>) {

@@ -90,10 +90,10 @@ impl Action {
     }
 
     /// A short description of what happens to a request for `url`.
-    pub fn describe(&self, url: &RequestUrl<'_>) -> String {
+    pub fn describe(&self, method: &str, url: &RequestUrl<'_>) -> String {
         match self {
             Self::Redirect(redirect) => match redirect.location(url) {
-                Ok(location) => format!("{self} to {location}"),
+                Ok(location) => format!("redirect {} to {location}", redirect.status_for(method)),
                 Err(error) => format!("respond 500: {error}"),
             },
             Self::Forward(_) => format!("forward to {self}"),

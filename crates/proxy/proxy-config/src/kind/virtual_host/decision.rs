@@ -110,6 +110,8 @@ pub enum Rejection {
     InvalidPath(PathError),
     /// Decoding the path of a service call could change its route, or a filter's result.
     AmbiguousCall,
+    /// Another spelling of the path, in upper or lower case, has a further access check.
+    AmbiguousCase,
     /// The Service that the client dialled no longer serves HTTP on that port.
     UnknownPort,
     /// A client of the edge has sent a host under `.skein`.
@@ -130,7 +132,7 @@ impl Rejection {
     /// The status of the local reply.
     pub fn status(self) -> u16 {
         match self {
-            Self::InvalidPath(_) | Self::AmbiguousCall => 400,
+            Self::InvalidPath(_) | Self::AmbiguousCall | Self::AmbiguousCase => 400,
             Self::UpgradeDisabled => 403,
             Self::UnknownPort | Self::ServiceHost | Self::NoRoute => 404,
             Self::ConnectDisabled => 405,
@@ -146,6 +148,7 @@ impl Rejection {
             Self::AmbiguousCall => {
                 "the path has an escaped slash that could evade a route or filter of the Service"
             }
+            Self::AmbiguousCase => "the path differs only in case from one that is protected",
             Self::UnknownPort => "the Service does not have this port (see skein services)",
             Self::ServiceHost => "hosts under .skein are served only to services",
             Self::Misdirected => {

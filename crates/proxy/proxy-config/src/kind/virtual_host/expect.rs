@@ -177,7 +177,7 @@ impl Expectation {
             .map(|it| format!(" from {it}"))
             .unwrap_or_default();
         let decision = decide_in(host, &[], &request, WithoutListener).ok();
-        let mismatch = self.mismatch(namespace, decision, &request_url);
+        let mismatch = self.mismatch(namespace, decision, method, &request_url);
         Ok(mismatch
             .map(|it| format!("{method} {uri}{from} {it}; fix the routes or the expectation")))
     }
@@ -186,6 +186,7 @@ impl Expectation {
         &self,
         namespace: &Arc<str>,
         decision: Option<Decision<'_, '_>>,
+        method: &str,
         request_url: &RequestUrl<'_>,
     ) -> Option<String> {
         let found = match decision.map(|it| it.matched.route) {
@@ -193,7 +194,7 @@ impl Expectation {
             Some(route) => format!(
                 "routes[{}] matches: {}",
                 route.index,
-                route.action.describe(request_url)
+                route.action.describe(method, request_url)
             ),
         };
         let goes_to = |split: &Split| {
@@ -209,7 +210,10 @@ impl Expectation {
             Handler::Respond(response) => self.status == Some(response.status),
             Handler::Redirect(redirect) => match &self.redirect {
                 Some(url) => (redirect.location(request_url)).is_ok_and(|it| is_same_url(&it, url)),
-                None => self.status == Some(redirect.status),
+                // A stored expectation may name 301 for any method, and must still load.
+                None => [redirect.status, redirect.status_for(method)]
+                    .map(Some)
+                    .contains(&self.status),
             },
             Handler::NotFound => self.status == Some(NO_ROUTE),
         };

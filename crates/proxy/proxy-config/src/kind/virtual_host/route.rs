@@ -40,7 +40,7 @@ const FORWARD_ONLY: &str = "applies only to routes that forward; remove it, or s
 
 /// One route. It must have exactly one of `to`, `redirect`, `respond` and `files`, except that
 /// `files` may fall back to `to`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RouteSpec {
     /// Identifies the route in metrics and access logs. It must be unique in the virtual host.

@@ -4,6 +4,7 @@
 //! lists the exceptions. The caller normalizes the path.
 
 mod escaped_slash;
+mod letter_case;
 mod preflight;
 #[cfg(test)]
 mod tests;
@@ -54,6 +55,8 @@ pub struct VirtualHost {
     domains: Box<[Authority]>,
     routes: Box<[Arc<Route>]>,
     table: Arc<RouteTable>,
+    /// `table` with its paths in lower case, if access depends on the path.
+    lowercase_table: Option<Arc<RouteTable>>,
     /// Whether the virtual host or any of its routes has a `cors` filter.
     has_cors: bool,
     /// The same for `grpc_web`.
@@ -68,6 +71,7 @@ impl VirtualHost {
         routes: Vec<(Conditions, Arc<Route>)>,
     ) -> Self {
         let (conditions, routes): (Vec<_>, Vec<_>) = routes.into_iter().unzip();
+        let table = Arc::new(RouteTable::new(conditions));
         Self {
             escaped_slashes: None,
             telemetry: Telemetry::default(),
@@ -75,8 +79,9 @@ impl VirtualHost {
             domains: domains.into_iter().map(Into::into).collect(),
             has_cors: preflight::has_cors(&routes),
             has_grpc_web: has_grpc_web(&routes),
+            lowercase_table: letter_case::lowercase_table(&routes, &table),
             routes: routes.into(),
-            table: Arc::new(RouteTable::new(conditions)),
+            table,
         }
     }
 
@@ -97,6 +102,7 @@ impl VirtualHost {
             has_grpc_web: has_grpc_web(&routes),
             routes: routes.into(),
             table: self.table.clone(),
+            lowercase_table: self.lowercase_table.clone(),
         }
     }
 
@@ -171,6 +177,8 @@ pub struct Router {
     hosts: Hosts,
     /// Domains with a port.
     by_port: OrdMap<u16, Hosts>,
+    /// Takes the place of a virtual host for `*`.
+    fallback: Option<Arc<VirtualHost>>,
 }
 
 /// The virtual hosts of domains with the same port.
@@ -241,6 +249,11 @@ impl Router {
             };
             hosts.insert(&authority.domain, virtual_host.clone());
         }
+    }
+
+    /// Sets what serves the hosts that no domain matches.
+    pub(crate) fn set_fallback(&mut self, virtual_host: &Arc<VirtualHost>) {
+        self.fallback = Some(virtual_host.clone());
     }
 
     /// Removes the domains that point to exactly this virtual host.
@@ -322,7 +335,7 @@ impl Router {
                 return found;
             }
         }
-        first(tables, |hosts| hosts.any.as_ref())
+        first(tables, |hosts| hosts.any.as_ref()).or(self.fallback.as_ref())
     }
 
     /// Whether a virtual host lists exactly this domain, with any port or none.
@@ -335,6 +348,7 @@ impl Router {
     pub fn virtual_hosts(&self) -> Vec<&Arc<VirtualHost>> {
         let with_port = self.by_port.values().flat_map(Hosts::all);
         let mut all: Vec<_> = self.hosts.all().chain(with_port).collect();
+        all.extend(self.fallback.iter().filter(|_| self.hosts.any.is_none()));
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all.dedup_by(|a, b| a.name == b.name);
         all

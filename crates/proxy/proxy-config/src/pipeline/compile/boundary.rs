@@ -306,7 +306,7 @@ impl Validated {
             let lost = new?.lost_since(old?);
             let text = format!(
                 "the namespace `{namespace}` loses its grants of {}; to keep them, merge your \
-                 change into the stored Defaults with `skein config edit defaults`, after \
+                 change into the stored Defaults with `skein apply --merge`, after \
                  `skein config rollback` if it is already applied",
                 lost.join(", ")
             );
@@ -328,6 +328,7 @@ impl Validated {
                 older.resources().may_serve(listener, it)
                     && !is_service_host(it)
                     && !self.resources().may_serve(listener, it)
+                    && !self.resources().redirects_to_https(&listener.name())
             })?;
             let text = format!(
                 "as a team's Listener, it stops serving the hosts of other namespaces, such as {}; \

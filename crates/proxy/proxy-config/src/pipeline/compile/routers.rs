@@ -73,7 +73,10 @@ impl<'a> Projection<'a> {
     /// `router` with its changed virtual hosts replaced; `None` if none changed.
     fn updated_router(&self, listener: &ResourceName, router: &Router) -> Option<Arc<Router>> {
         let is_of_team = |state: &Linked| state.defaults.grant(&listener.namespace).is_some();
-        if is_of_team(self.before) != is_of_team(self.linked) {
+        let redirects = |state: &Linked| state.applied.redirects_to_https(listener);
+        if is_of_team(self.before) != is_of_team(self.linked)
+            || redirects(self.before) != redirects(self.linked)
+        {
             return Some(self.new_router(listener));
         }
         let attached_in = |state| -> Vec<_> {

@@ -96,7 +96,7 @@ impl Request<'_> {
         let (_, rest) = location.split_once("://")?;
         let (authority, target) = rest.split_at(rest.find('/')?);
         let (name, port) = split_host(authority).ok()?;
-        let method = match (redirect.status, self.method) {
+        let method = match (redirect.status_for(self.method), self.method) {
             (303, _) | (301 | 302, "POST") => "GET",
             _ => self.method,
         };

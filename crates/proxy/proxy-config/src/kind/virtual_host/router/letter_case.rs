@@ -1,0 +1,172 @@
+//! Keeps `/ADMIN` from passing a filter on `/admin`.
+//!
+//! Routes and rules compare paths exactly, but upstreams such as Express and IIS ignore their case.
+//! So a request is forwarded only if no other spelling of its path has a further access check.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use super::VirtualHost;
+use crate::kind::filter::authorize::Rule;
+use crate::kind::filter::{FilterConfig, FilterKind, LOGIN_TYPES};
+use crate::kind::virtual_host::route::Route;
+use crate::matching::RequestView;
+use crate::matching::conditions::{Conditions, PathCondition};
+use crate::matching::table::RouteTable;
+
+/// `table` with its paths in lower case; `None` if all `routes` have the same access checks.
+pub(super) fn lowercase_table(
+    routes: &[Arc<Route>],
+    table: &Arc<RouteTable>,
+) -> Option<Arc<RouteTable>> {
+    let differs = |route: &Arc<Route>| {
+        denies(route)
+            || !route.filters.skip.is_empty()
+            || route.filters.own.iter().any(|it| checks_access(it))
+    };
+    if !routes.iter().any(differs) {
+        return None;
+    }
+    let all = table.conditions().iter();
+    if (all.clone()).all(|it| matches!(lowercase(&it.path), Cow::Borrowed(_))) {
+        return Some(table.clone());
+    }
+    let lowered = all.map(|conditions| Conditions {
+        path: lowercase(&conditions.path).into_owned(),
+        ..conditions.clone()
+    });
+    Some(Arc::new(RouteTable::new(lowered.collect())))
+}
+
+impl VirtualHost {
+    /// Whether a request that takes `route`, on a listener with these filters, would meet a further
+    /// access check if the case of its path were ignored.
+    #[inline(always)]
+    pub(crate) fn evades_by_case(
+        &self,
+        route: &Route,
+        listener: &[Arc<FilterConfig>],
+        request: &RequestView<'_>,
+    ) -> bool {
+        let is_open =
+            self.lowercase_table.is_none() && listener.is_empty() && route.filters.is_empty();
+        !is_open
+            && route.action.split().is_some()
+            && (self.evades_route(route, listener, request)
+                || self.evades_filter(route, listener, request))
+    }
+
+    #[inline(never)]
+    fn evades_route(
+        &self,
+        taken: &Route,
+        listener: &[Arc<FilterConfig>],
+        request: &RequestView<'_>,
+    ) -> bool {
+        let Some(table) = &self.lowercase_table else {
+            return false;
+        };
+        if Arc::ptr_eq(table, &self.table) && !has_capitals(request.path) {
+            return false;
+        }
+        let path = &request.path.to_ascii_lowercase();
+        let lowered = RequestView { path, ..*request };
+        let found = table.route(&lowered, self.serves_grpc_web(listener));
+        let Some(index) = found.filter(|index| *index < taken.index) else {
+            return false;
+        };
+        // A config with a route for each spelling is written for an upstream that tells them apart.
+        if table.conditions()[index].path == table.conditions()[taken.index].path {
+            return false;
+        }
+        let meant = &self.routes[index];
+        let is_missed = |filter: &Arc<FilterConfig>| {
+            checks_access(filter)
+                && (taken.filters.chain(listener)).all(|it| it.kind != filter.kind)
+        };
+        denies(meant) || meant.filters.chain(listener).any(is_missed)
+    }
+
+    #[inline(never)]
+    fn evades_filter(
+        &self,
+        route: &Route,
+        listener: &[Arc<FilterConfig>],
+        request: &RequestView<'_>,
+    ) -> bool {
+        let spelling = Spelling {
+            request,
+            routed: &self.table.conditions()[route.index].path,
+        };
+        route.filters.chain(listener).any(|it| match &it.kind {
+            FilterKind::Authorize(policy) if !policy.dry_run => {
+                let mut allowed = policy.allow.iter().flatten();
+                (policy.deny.iter()).any(|it| spelling.evades_denial(&it.rule))
+                    || allowed.any(|it| spelling.evades_exception(&it.rule))
+            }
+            _ => false,
+        })
+    }
+}
+
+/// A request, and the path condition of its route.
+struct Spelling<'a> {
+    request: &'a RequestView<'a>,
+    routed: &'a PathCondition,
+}
+
+impl Spelling<'_> {
+    /// Whether only the case of the path keeps `rule`, which denies what it matches, from applying.
+    fn evades_denial(&self, rule: &Rule) -> bool {
+        let path = self.request.path;
+        let Some(conditions) = rule.request.as_ref().filter(|it| !it.path.matches(path)) else {
+            return (rule.unless.as_ref()).is_some_and(|it| self.evades_exception(it));
+        };
+        let lowered = lowercase(&conditions.path);
+        (has_capitals(path) || matches!(lowered, Cow::Owned(_)))
+            && lowered.matches(&path.to_ascii_lowercase())
+            && conditions.check_beyond_path(self.request).is_ok()
+            // A route for this very spelling shows that the upstream tells the two apart.
+            && lowercase(self.routed) != lowered
+    }
+
+    /// The same for the exception of a `rule` that allows what it matches.
+    fn evades_exception(&self, rule: &Rule) -> bool {
+        (rule.request.iter()).all(|it| it.check(self.request).is_ok())
+            && (rule.unless.as_ref()).is_some_and(|it| self.evades_denial(it))
+    }
+}
+
+fn denies(route: &Route) -> bool {
+    matches!(route.action.status(), Some(401 | 403 | 404))
+}
+
+fn checks_access(filter: &FilterConfig) -> bool {
+    match &filter.kind {
+        FilterKind::Authorize(policy) => !policy.dry_run,
+        FilterKind::Wasm(_) => true,
+        other => LOGIN_TYPES.contains(&other.type_name()),
+    }
+}
+
+fn has_capitals(text: &str) -> bool {
+    text.bytes().any(|it| it.is_ascii_uppercase())
+}
+
+/// The condition for paths in lower case. An expression states its own rules for case.
+fn lowercase(condition: &PathCondition) -> Cow<'_, PathCondition> {
+    let lowered = match condition {
+        PathCondition::Prefix(path) if has_capitals(path) => {
+            Some(PathCondition::Prefix(path.to_ascii_lowercase().into()))
+        }
+        PathCondition::Exact(path) if has_capitals(path) => {
+            Some(PathCondition::Exact(path.to_ascii_lowercase().into()))
+        }
+        PathCondition::Template(template) if has_capitals(template.as_str()) => {
+            let text = template.as_str().to_ascii_lowercase();
+            text.parse().ok().map(PathCondition::Template)
+        }
+        _ => None,
+    };
+    lowered.map_or(Cow::Borrowed(condition), Cow::Owned)
+}
