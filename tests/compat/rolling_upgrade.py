@@ -28,6 +28,11 @@ from shop import HERE, SITE, Shop, check_policy, web_calls_api
 
 RELEASE = "0.6"
 PAUSE_SECONDS = 0.1
+NOTES = """
+- {kind: Service, name: notes, keys: true}
+- {kind: Secret, name: notes, values: {token: hush}}
+- {kind: Settings, name: notes, env: {TOKEN: {secret: notes, key: token}}}
+"""
 # So small that the agent gets a cell of its own.
 SMALL_CELLS = "--gossip-cell-size=2"
 SERVER_FLAGS = ["--corruption-check-interval=2s", "--quota=4MiB"]
@@ -128,7 +133,10 @@ class Upgrade:
         self.instances = [shop.start_api(node) for node in (self.mesh.servers[1], *self.mesh.agents)]
         self.callers = [shop.start_web(node) for node in self.mesh.nodes]
         self.wait_for_services()
-        self.mesh.server().apply("{ kind: Service, name: notes, keys: true }", "--wait")
+        self.mesh.server().apply(NOTES, "--wait")
+        worker = (shop.program, "run", "notes", "--follow-settings", "--", "sh", "-c", "printenv TOKEN; exec sleep 1h")
+        self.worker = self.mesh.agents[0].host.start("notes", *worker)
+        self.worker.wait_for("hush")
         self.writer, self.prices = Writer(shop), Prices(shop)
         self.last_version = self.history()[0]["version"]
         # The descriptor store carries these across the restart of their own node too.
@@ -216,11 +224,24 @@ class Upgrade:
     def history(self) -> list[dict[str, Any]]:
         return self.mesh.server().json("config", "history")["versions"]
 
-    def check_no_migration(self) -> None:
-        """A mesh that the release created already has today's defaults."""
-        later = [it for it in self.history() if it["version"] > self.last_version]
-        check_equal("the versions that no client wrote", [it for it in later if it["author"] != "operator"], [])
-        confirm(len(later) == len(self.mesh.nodes), "the upgrade added no config version")
+    def check_migration(self) -> None:
+        """A mesh that the release created has today's defaults, except that agents got every Service's Secrets."""
+
+        def migrations() -> list[dict[str, Any]]:
+            return [it for it in self.history() if it["version"] > self.last_version and it["author"] != "operator"]
+
+        server = self.mesh.server()
+        eventually("the upgrade has added one config version", lambda: len(migrations()) == 1)
+        services = [it for it in server.json("config", "export")["resources"] if it["kind"] == "Service"]
+        selectors = {it["name"]: it.get("nodes") for it in services}
+        check_equal("the Services' nodes", selectors, {"api": None, "notes": "all", "web": None})
+        self.check_keys_over_http("migrated")
+        for command, remedy in ((("apply", "-f", "-"), "nodes: all"), (("downgrade", "validate", RELEASE), "labels")):
+            done = self.shop.laptop.attempt(self.shop.program, *command, stdin=NOTES)
+            check(done.returncode != 0 and remedy in done.stderr, f"{command} was not refused: {done}")
+        names = ", ".join(it.name for it in self.mesh.nodes)
+        server.apply(NOTES.replace("keys: true", f"keys: true, nodes: [{names}]"), "--wait")
+        passed("the agent keeps its Secrets and keys, and the old files cannot take them away")
 
     def check_edition_field(self) -> None:
         """The release's command accepts both values, so the refusal is the server's."""
@@ -238,7 +259,9 @@ class Upgrade:
             visitor.finish()
         self.writer.finish()
         self.prices.finish()
-        confirm(all(it.poll() is None for it in self.instances + self.callers), "no `skein run` has ended")
+        runs = [*self.instances, *self.callers, self.worker]
+        confirm(all(it.poll() is None for it in runs), "no `skein run` has ended")
+        check_equal("the starts of the worker", self.worker.log().count("hush"), 1)
 
 
 def main() -> None:
@@ -259,7 +282,7 @@ def main() -> None:
         upgrade.wait_for_cell()
         upgrade.replace_all("skein", version, downgrade=False)
         upgrade.prices.flood()
-        upgrade.check_no_migration()
+        upgrade.check_migration()
         upgrade.check_edition_field()
 
         shop.skein("downgrade", "validate", RELEASE)

@@ -1,6 +1,7 @@
 //! The service mesh: instances, calls between services, identity and authorization.
 
 mod authz;
+mod confinement;
 mod discovery;
 mod enforcement;
 mod fallback;

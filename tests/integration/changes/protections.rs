@@ -161,3 +161,29 @@ fn a_terminal_asks_before_a_protection_is_lost() {
         assert_eq!(is_closed(&mesh), answer == "n");
     }
 }
+
+#[test]
+fn put_and_del_lose_no_protection_by_accident() {
+    const KEY: &str = "/skein/config/default/VirtualHost/shop";
+    let mesh = Mesh::start(1);
+    mesh.apply(&[LISTENER, OPEN, "{kind: Defaults, access_log: json}"].join("\n---\n"));
+    mesh.skein(&["put", KEY, &closed()]).ok();
+    let refused = mesh.skein(&["put", KEY, OPEN]).exits(1).stderr;
+    assert!(
+        is_closed(&mesh) && refused.contains("now allows"),
+        "{refused}"
+    );
+    let id = refused.split_whitespace().last().unwrap();
+    mesh.skein(&["put", KEY, OPEN, "--accept", id]).ok();
+    assert!(!is_closed(&mesh));
+
+    // Retiring a site needs nothing.
+    mesh.skein(&["del", KEY]).ok();
+    mesh.skein(&["del", "/skein/config/default/Defaults/default"])
+        .exits(1);
+    let everything = ["del", "/skein/config/", "--prefix"];
+    mesh.skein(&everything).exits(1);
+    stored(&mesh, "Defaults/default");
+    mesh.skein(&[&everything[..], &["--accept-impact"]].concat())
+        .ok();
+}

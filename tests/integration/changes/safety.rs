@@ -195,3 +195,63 @@ fn the_local_administrator_rolls_back_and_pins_without_a_quorum() {
     wait_until_serving(node, &newest);
     mesh.wait_synced();
 }
+
+/// The statuses of a public page, and of two spellings of the page that gets a login.
+fn statuses(node: &Node) -> [u16; 3] {
+    ["/", "/admin", "/ADMIN"]
+        .map(|path| get(node.address(8080), "any", path).map_or(0, |it| it.status))
+}
+
+#[test]
+fn a_quarantine_closes_what_only_the_quarantined_version_protects() {
+    real_timeouts();
+    let mut mesh = Mesh::start(1);
+    let _upstream = route_to(&mesh, "web");
+    mesh.apply(
+        "{kind: VirtualHost, name: all, domains: ['*'], routes: [{match: {path_prefix: /admin}, \
+         to: all, filters: [authorize: {allow: []}]}, {to: all}]}",
+    );
+    let node = &mut mesh.nodes[0];
+    until("the protection is saved", || {
+        local(node, &["history", "--local"]).json()["versions"][0]["version"] == 2
+    });
+    // The second start quarantines it, and the third begins with the version before.
+    for admin in [403, 503, 503] {
+        node.kill();
+        node.start();
+        let first = until_some("the node serves", || {
+            Some(statuses(node)).filter(|it| !it.contains(&0))
+        });
+        assert_eq!(first, [200, admin, 400]);
+    }
+    wait_until_refusing(node, "version 2 is quarantined");
+    assert_eq!(statuses(node), [200, 503, 400]);
+
+    // A pin restores exactly what ran before.
+    local(node, &["pin", "1"]).ok();
+    until("the pinned version serves", || statuses(node) == [200; 3]);
+    local(node, &["unpin"]).ok();
+    until("the quarantine applies", || {
+        statuses(node) == [200, 503, 400]
+    });
+    local(node, &["unpin"]).ok();
+    until("the version serves", || statuses(node) == [200, 403, 400]);
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn a_version_that_never_reached_the_disk_keeps_its_protections_too() {
+    real_timeouts();
+    let mesh = Mesh::start(1);
+    let _upstream = route_to(&mesh, "web");
+    mesh.try_apply(
+        "[{kind: VirtualHost, name: all, domains: ['*'], routes: [{match: {path_prefix: /admin}, \
+         respond: {status: 403}}, {to: all}]}, \
+         {kind: Cluster, name: skein-test-crash-worker, endpoints: ['127.0.0.1:1']}]",
+        &[],
+    );
+    wait_until_refusing(&mesh.nodes[0], "version 2 is quarantined");
+    until("the route is closed", || {
+        statuses(&mesh.nodes[0]) == [200, 503, 400]
+    });
+}

@@ -307,3 +307,30 @@ fn init_makes_the_site_the_first_server_of_a_mesh() {
         project.dir.path().join(".second/mesh").exists() && project.run(&read).code == 0
     });
 }
+
+#[test]
+fn a_loopback_site_stays_on_its_node_when_the_mesh_grows() {
+    let project = Project::new();
+    let upstream = Upstream::start("app", project.address(3000));
+    let app = upstream.address.to_string();
+    let host = || project.run("config get virtualhost serve -o json").json()["resource"].take();
+    let site = project.serve(&format!("{app} --name first"), 8080);
+    assert_eq!(host()["nodes"], serde_json::json!(["first"]));
+    assert_eq!(project.body("any", 8080), "app / 0\n");
+
+    // A user who spreads the site keeps that.
+    let mut spread = host();
+    spread["nodes"] = "all".into();
+    project.apply(&spread.to_string(), "--wait");
+    stop(site);
+    let site = project.serve(&app, 8080);
+    assert_eq!(host()["nodes"], "all");
+    stop(site);
+
+    let printed = |target: &str| {
+        project
+            .run(&format!("serve {target} --print --name a"))
+            .stdout
+    };
+    assert!(printed(":3000").contains("nodes") && !printed("192.0.2.1:3000").contains("nodes"));
+}

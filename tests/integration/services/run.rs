@@ -254,3 +254,33 @@ fn an_instance_follows_the_socket_that_its_command_listens_on() {
     }
     assert_eq!(web.request("GET", "http://web.skein/", &[]).status, 503);
 }
+
+#[test]
+fn a_new_command_that_other_machines_can_reach_past_a_policy_is_stopped() {
+    real_timeouts();
+    let mut mesh = SecureMesh::for_services(1);
+    mesh.apply(CONFIG);
+    let servers = [(); 2].map(|()| Upstream::start("open", (Ipv4Addr::UNSPECIFIED, 0)));
+    let [first, second] = servers.each_ref().map(|it| it.address.port());
+    let node = &mesh.nodes[0];
+    let mut command = node.run(&["api", "--any-process", "--port", &first.to_string()]);
+    let stopped = command.args(["--", "sleep", "600"]).output().unwrap();
+    let refusal = CommandOutput::from(stopped).exits(3).stderr;
+    assert!(refusal.contains("--allow-exposed"), "{refusal}");
+    assert!(!refusal.contains("registered as"), "{refusal}");
+    let _allowed = node.instance("api", first, &["--allow-exposed"]);
+    mesh.wait_instances("api", 1);
+
+    // A running instance outlasts a new policy, and then a restart of its node.
+    let policy =
+        "{kind: Authorization, name: web, service: web, allow: [from: [batch]], dry_run: X}";
+    mesh.apply(&policy.replace('X', "true"));
+    let _running = node.instance("web", second, &[]);
+    node.call_until("batch", "http://web.skein/", 200);
+    mesh.apply(&policy.replace('X', "false"));
+    mesh.nodes[0].kill();
+    mesh.nodes[0].start();
+    let node = &mesh.nodes[0];
+    until("the node is back", || node.status().is_some());
+    node.call_until("batch", "http://web.skein/", 200);
+}

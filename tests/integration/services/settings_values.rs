@@ -7,6 +7,7 @@ use crate::harness::{CommandOutput, SecureMesh, until};
 const MANIFEST: &str = r#"
 kind: Service
 name: shop
+nodes: all
 ---
 kind: Settings
 name: shop

@@ -88,8 +88,7 @@ def add_a_site(machine: Machine, ca: Pebble) -> None:
     host = "b.example.com"
     blog = f"kind: VirtualHost\nname: b\ndomains: [{host}]\nroutes: [{{files: {{root: {machine.home}/blog}}}}]\n"
     apply = (*AS_USER, "skein", "apply", "-f", "-")
-    confirm("plain text" in machine.attempt(*apply, "--dry-run", stdin=blog).stdout, "apply warns of plain text")
-    machine.run(*apply, stdin=blog + "listeners: [serve]\n")
+    machine.run(*apply, stdin=blog)
     until("the site has HTTPS", lambda: request(f"https://{machine.address}/", host=host, tls=ca.trust).text == "b")
     redirect = request(f"http://{machine.address}/a", host=host)
     check_equal("its redirect", (redirect.status, redirect.headers["location"]), (308, f"https://{host}/a"))

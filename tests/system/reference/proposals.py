@@ -19,6 +19,17 @@ routes: [{ respond: { status: 200, body: %s } }]
 SHARED = "{kind: Cluster, name: shared, endpoints: ['%s:9000'], edge_namespaces: [%s]}"
 
 
+def check_accidents(deployment: Deployment) -> None:
+    """Each change omits something that the running mesh relies on."""
+    for resource, problem in (
+        ("{kind: Defaults, route_timeout: 1m}", "--merge"),
+        ("{kind: Service, name: api, protocol: http2}", "nodes: all"),
+        ("{kind: Listener, name: http, bind: ':80', protocol: http}", "plain text"),
+    ):
+        done = deployment.laptop.attempt("skein", "apply", "-f", "-", "--timeout=60s", stdin=resource)
+        check(done.returncode != 0 and problem in done.stderr, f"{resource} was not refused: {done}")
+
+
 def check_impact(deployment: Deployment) -> None:
     """The draft mistypes a port, and drops the only caller of `billing`."""
     laptop = deployment.laptop
@@ -30,6 +41,7 @@ def check_impact(deployment: Deployment) -> None:
         file.write_text(file.read_text().replace(right, wrong))
     apply = ("apply", "-f", draft, "--owner=git", "--prune", "--timeout=60s")
     config = deployment.operate("config", "export")
+    check_accidents(deployment)
     impact = laptop.json(*apply, "--dry-run")["impact"]
     for traffic, nodes in (("port 443", deployment.nodes.values()), ("billing", [deployment.nodes["m2"]])):
         rows = [it for it in impact["rows"] if it["effect"] == "fails" and traffic in it["traffic"]]

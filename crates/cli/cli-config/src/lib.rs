@@ -13,6 +13,7 @@ pub mod history;
 mod instances;
 pub(crate) mod manifest;
 pub mod plugin;
+pub mod raw_write;
 mod report;
 pub mod resources;
 pub mod rollback;

@@ -63,9 +63,6 @@ impl ApplyReport {
         let result = response.result.unwrap_or_default();
         let changes = Change::all_from_proto(result.changes)?;
         let impact: Option<Impact> = serde_json::from_slice(&response.impact).ok();
-        let is_unaccepted = |it: &Impact| {
-            !it.unaccepted.is_empty() || it.omits_unaccepted || it.opens_other_namespaces
-        };
         Ok(Self {
             dry_run: mode == Mode::DryRun,
             config_revision: result.config_revision,
@@ -130,6 +127,12 @@ impl ApplyReport {
             .refused
             .then(|| self.impact.clone().unwrap_or_default())?;
         Some(acceptance::blocking(&impact, self.staged))
+    }
+
+    /// The same for a write that is never staged by its client, and so not refused for its traffic.
+    pub(crate) fn lost_protections(&self) -> Option<Impact> {
+        let impact = acceptance::blocking(self.impact.as_ref()?, false);
+        is_unaccepted(&impact).then_some(impact)
     }
 
     /// The lines for standard error: an impact that is harmful or that the result does not show.
@@ -202,6 +205,10 @@ impl ApplyReport {
         let mut lines = shown.flat_map(impact::lines);
         lines.try_for_each(|line| writeln!(out, "{line}"))
     }
+}
+
+fn is_unaccepted(impact: &Impact) -> bool {
+    !impact.unaccepted.is_empty() || impact.omits_unaccepted || impact.opens_other_namespaces
 }
 
 impl StyledReport for ApplyReport {

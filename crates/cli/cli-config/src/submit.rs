@@ -31,13 +31,8 @@ pub(crate) struct ChangeFlags {
     /// Wait for the active roll-out, and for the changes that were queued earlier, instead of failing
     #[arg(long, requires = "rollout")]
     queue: bool,
-    /// Accept one row of the impact, by the id that a dry run or a refusal prints; repeatable
-    #[arg(long, value_name = "ID")]
-    accept: Vec<String>,
-    /// Make the change whatever access it opens and whatever traffic it fails or redirects, and do
-    /// not revert it for that
-    #[arg(long)]
-    accept_impact: bool,
+    #[command(flatten)]
+    acceptance: AcceptFlags,
     /// Return as soon as the roll-out has started
     #[arg(long, requires = "rollout", conflicts_with = "wait")]
     detach: bool,
@@ -55,7 +50,27 @@ pub(crate) struct ChangeFlags {
     pub(crate) can_ask: Option<bool>,
 }
 
+// Not a doc comment, because clap would show it in place of the command's summary.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub(crate) struct AcceptFlags {
+    /// Accept one row of the impact, by the id that a dry run or a refusal prints; repeatable
+    #[arg(long, value_name = "ID")]
+    accept: Vec<String>,
+    /// Make the change whatever access it opens and whatever traffic it fails or redirects, and do
+    /// not revert it for that
+    #[arg(long)]
+    accept_impact: bool,
+}
+
 impl ChangeFlags {
+    /// The flags of a command that has no others.
+    pub(crate) fn accepting(acceptance: AcceptFlags) -> Self {
+        Self {
+            acceptance,
+            ..Self::default()
+        }
+    }
+
     /// The flags of a command that follows its change if that is staged.
     pub(crate) fn following(wait: WaitFlag) -> Self {
         Self {
@@ -85,7 +100,7 @@ impl ChangeFlags {
     pub(crate) fn submission(&self, change: change::ApplyRequest) -> change::SubmitRequest {
         change::SubmitRequest {
             change: Some(change),
-            accept_impact: self.accept_impact,
+            accept_impact: self.acceptance.accept_impact,
             if_revision: None,
         }
     }
@@ -194,8 +209,7 @@ pub(crate) async fn send(
     flags: &ChangeFlags,
     output: &mut Output<'_>,
 ) -> Result<ApplyReport, CommandError> {
-    let can_ask = flags.can_ask.unwrap_or_else(prompt::is_interactive);
-    let mut accepted = flags.accept.clone();
+    let mut accepted = flags.acceptance.accept.clone();
     loop {
         let submit = async || changes::submit(session, request, &accepted).await;
         let response = match flags.queue {
@@ -204,14 +218,29 @@ pub(crate) async fn send(
         };
         let endpoint = session.store().preferred_endpoint();
         let report = ApplyReport::assessed(response, Mode::Applied, endpoint, &accepted)?;
-        let blocking = report.blocking_impact().filter(can_be_accepted);
-        let Some(blocking) = blocking.filter(|_| can_ask) else {
+        let Some(blocking) = report.blocking_impact() else {
             return Ok(report);
         };
-        preview(&Plan(report))?;
-        confirm("Accept this, and apply the change?").await?;
-        accepted.extend(blocking.unaccepted);
+        match ask(flags, &blocking, report).await? {
+            Some(refused) => return Ok(refused),
+            None => accepted.extend(blocking.unaccepted),
+        }
     }
+}
+
+/// Asks the user to accept what blocks the change of `report`, and fails if they decline. Returns the
+/// report if they cannot be asked.
+pub(crate) async fn ask(
+    flags: &ChangeFlags,
+    blocking: &Impact,
+    report: ApplyReport,
+) -> Result<Option<ApplyReport>, CommandError> {
+    if !can_be_accepted(blocking) || !flags.can_ask.unwrap_or_else(prompt::is_interactive) {
+        return Ok(Some(report));
+    }
+    preview(&Plan(report))?;
+    confirm("Accept this, and apply the change?").await?;
+    Ok(None)
 }
 
 /// Whether a protection is lost, and the user sees and may accept every row that refuses the change.
@@ -230,13 +259,10 @@ pub(crate) async fn plan(
 ) -> Result<ApplyReport, CommandError> {
     let mut request = request.clone();
     options_of(&mut request).dry_run = true;
-    let response = changes::submit(session, &request, &flags.accept).await?;
-    ApplyReport::assessed(
-        response,
-        Mode::DryRun,
-        session.store().preferred_endpoint(),
-        &flags.accept,
-    )
+    let accepted = &flags.acceptance.accept;
+    let response = changes::submit(session, &request, accepted).await?;
+    let endpoint = session.store().preferred_endpoint();
+    ApplyReport::assessed(response, Mode::DryRun, endpoint, accepted)
 }
 
 pub(crate) fn options_of(request: &mut change::SubmitRequest) -> &mut change::ChangeOptions {

@@ -6,6 +6,7 @@
 pub(crate) mod child;
 mod environment;
 pub(crate) mod exec;
+mod exposure;
 mod flags;
 mod isolation;
 mod pipes;
@@ -42,8 +43,8 @@ use self::progress::Progress;
 use self::session::{Accepted, Identity, Session};
 use self::settings::directory::{Directory, Readers};
 use self::settings::{Follower, Subject, Target};
-use self::signals::Signals;
-use self::supervisor::{Supervisor, interrupted};
+use self::signals::{Signals, interrupted};
+use self::supervisor::Supervisor;
 use self::user::Account;
 
 const ROOT_WARNING: &str = "the command runs as root and takes Settings, whose writers may \
@@ -133,7 +134,7 @@ impl Run {
             Some(isolation) => self.finish(isolation, progress, &signals).await,
             None => progress.close().await,
         }
-        status.map_err(|error| CommandError::failed(format!("lost track of the command: {error}")))
+        status
     }
 
     fn target(&self, directory: Option<Directory>) -> Target {

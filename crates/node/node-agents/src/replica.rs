@@ -65,7 +65,7 @@ impl Replica {
     /// Starts from the config and the endpoints that the proxy is serving.
     pub fn new(consumers: Consumers) -> Self {
         let active = consumers.active.borrow().clone();
-        let resources = active.compiled.applied().clone();
+        let resources = active.resources().clone();
         let config = resources
             .resources()
             .map(|it| (it.key(), it.canonical_json()));

@@ -12,6 +12,7 @@ mod older_agents;
 mod overtaking;
 mod protections;
 mod recording;
+mod running_instances;
 mod wide_delete;
 
 use std::sync::Arc;
@@ -33,6 +34,7 @@ use tonic::Extensions;
 pub(crate) use crate::admission::older_agents::oldest as oldest_node;
 use crate::admission::protections::Protections;
 use crate::admission::recording::Recording;
+pub use crate::admission::running_instances::Confinement;
 use crate::cache::ConfigCache;
 use crate::history::{Author, ChangeRequest, Delivery, Retention};
 use crate::{boundary, key_policy, migration, plugins};
@@ -281,6 +283,8 @@ impl ConfigAdmission {
                 reject_any(&after.foreign_edge_routes_since(&before))?;
                 if request.restored.is_none() {
                     reject_any(&after.plain_text_logins_since(&before))?;
+                    let configs = [before.resources(), after.resources()];
+                    reject_any(&running_instances::check(image, configs))?;
                 }
                 if let Some(peers) = peers {
                     reject_any(&older_agents::check(&peers, image, &ops))?;

@@ -21,7 +21,6 @@ pub mod persist;
 pub mod plugins;
 pub mod safety;
 pub mod scope;
-pub mod serve;
 pub mod source;
 pub mod staging;
 pub mod store_source;

@@ -2,7 +2,8 @@
 //!
 //! A mesh's first edition is a record, not config, so that no `apply` or rollback takes it away.
 //! The migration's version raises it to the current one. The history keeps its bytes, so a second
-//! record holds what the earlier versions meant.
+//! record holds what the earlier versions meant. A third marks the version since which a Service
+//! without `nodes` keeps its Secrets and keys from agents.
 
 #[cfg(test)]
 mod tests;
@@ -10,9 +11,13 @@ mod tests;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use mesh_identity::Role;
 use model::{ConfigRevision, Version};
 use node_base::state::records::{self, Change};
-use proxy_config::migration::{CURRENT, Edition, OLDEST, edition_in, migrate, migrate_for_commit};
+use node_trust::identity::stored;
+use proxy_config::migration::{
+    CURRENT, Edition, OLDEST, edition_in, keep_services_on_agents, migrate, migrate_for_commit,
+};
 use proxy_config::{ConfigSet, ResourceId, newer_than, parse_value};
 use serde::{Deserialize, Serialize};
 use store_mvcc::Image;
@@ -25,6 +30,8 @@ const FIRST_EDITION: &str = "rollout/first-edition-0.5";
 /// What 0.3 and 0.4 recorded.
 const OLDER_FIRST_EDITIONS: [&str; 2] = ["rollout/first-edition", "rollout/first-edition-0.4"];
 const MIGRATION: &str = "rollout/migration";
+/// The key of the record that ends [`agents_get_all_secrets`].
+pub const CONFINEMENT: &str = "rollout/confinement";
 
 /// A migration that has raised the first edition.
 #[derive(Serialize, Deserialize)]
@@ -34,6 +41,14 @@ struct Migrated {
     first_edition: Edition,
     /// The edition that applied until then.
     edition: Edition,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Confined {
+    /// The first version in which an agent needs a Service's `nodes`.
+    version: ConfigRevision,
+    /// Whether the Services of earlier versions need `nodes: all` to mean what they did.
+    had_agents: bool,
 }
 
 /// The edition of the stored config, unless its Defaults name one.
@@ -62,6 +77,15 @@ pub fn first_edition_for_0_6(image: &Image) -> Edition {
 
 /// Whether the leader has yet to commit the migration.
 pub fn is_pending(image: &Image) -> bool {
+    has_older_edition(image) || agents_get_all_secrets(image)
+}
+
+/// Whether agents still get the Secrets and keys of Services without `nodes`, as they did up to 0.6.
+pub fn agents_get_all_secrets(image: &Image) -> bool {
+    image.config_revision().0 > 0 && records::get(image, CONFINEMENT).is_none()
+}
+
+pub(crate) fn has_older_edition(image: &Image) -> bool {
     first_edition(image).min(edition(image)) < CURRENT
 }
 
@@ -83,14 +107,18 @@ pub fn rollback_to(image: &Image, target: ConfigRevision) -> Result<Vec<Differen
         Some(defaults) => defaults.after.as_deref().and_then(edition_of_value),
         None => stored_edition(image),
     };
-    if is_pending(image) || named.unwrap_or(first) >= CURRENT {
+    let confined = records::get(image, CONFINEMENT).and_then(|it| it.decode::<Confined>());
+    // During a downgrade, `nodes: all` would be refused.
+    let had_agents = confined.is_some_and(|it| it.had_agents && target < it.version)
+        && image.cluster_version() >= Version::CURRENT;
+    if has_older_edition(image) || (named.unwrap_or(first) >= CURRENT && !had_agents) {
         return Ok(differences);
     }
     let stored = parse(&history::config_at(image, target)?);
     let restored = differences.into_iter();
     let restored = restored.map(|change| (change.key, change.after));
-    let values = restored.chain(rewritten(&stored, first)).collect();
-    Ok(differences_from_current(image, values))
+    let values = restored.chain(rewritten(&stored, first, had_agents));
+    Ok(differences_from_current(image, values.collect()))
 }
 
 /// The first edition once a change with this delivery has been committed after `image`.
@@ -110,8 +138,15 @@ pub(crate) fn record_new_mesh(machine: &mut store_mvcc::Machine) {
 }
 
 /// Adds the records that are committed with the version that follows `image`.
-pub(crate) fn record(change: Change, image: &Image, delivery: Delivery) -> Change {
+pub(crate) fn record(mut change: Change, image: &Image, delivery: Delivery) -> Change {
     let (first_edition, revision) = (first_edition(image), image.config_revision().0);
+    if revision == 0 || (delivery == Delivery::Migration && agents_get_all_secrets(image)) {
+        let confined = Confined {
+            version: ConfigRevision(revision + 1),
+            had_agents: revision > 0 && has_agents(image),
+        };
+        change = change.put(CONFINEMENT, &confined, None);
+    }
     if revision == 0 {
         return change.put(FIRST_EDITION, &CURRENT, None);
     }
@@ -135,8 +170,14 @@ pub(crate) fn edition(image: &Image) -> Edition {
 /// What the migration's version changes.
 pub(crate) fn changes(image: &Image) -> Result<Vec<Difference>, NotKept> {
     let stored = parse(&history::config_at(image, image.config_revision())?);
-    let values = rewritten(&stored, first_edition(image)).collect();
+    let keeps_agents = agents_get_all_secrets(image) && has_agents(image);
+    let values = rewritten(&stored, first_edition(image), keeps_agents).collect();
     Ok(differences_from_current(image, values))
+}
+
+fn has_agents(image: &Image) -> bool {
+    let identities = stored::identities(image);
+    identities.iter().any(|it| it.role == Role::Agent)
 }
 
 fn migrated(image: &Image) -> Option<Migrated> {
@@ -163,8 +204,15 @@ fn parse(values: &BTreeMap<Bytes, Bytes>) -> ConfigSet {
 }
 
 /// The keys that the migration of `stored` writes, with their values.
-fn rewritten(stored: &ConfigSet, first: Edition) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
-    let migrated = migrate_for_commit(stored, first);
+fn rewritten(
+    stored: &ConfigSet,
+    first: Edition,
+    has_agents: bool,
+) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
+    let mut migrated = migrate_for_commit(stored, first);
+    if has_agents {
+        migrated = keep_services_on_agents(&migrated);
+    }
     let changed = Vec::from_iter(migrated.changed_since(stored));
     changed.into_iter().map(move |id| {
         let resource = migrated.resource(&id);

@@ -1,6 +1,7 @@
 //! The leader's task that commits the migration as one config version.
 //!
-//! Nothing waits for it: until it succeeds, every node migrates the config as it loads it.
+//! Nothing waits for it: until it succeeds, every node migrates the config as it loads it, and agents
+//! get the Secrets that they got before.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,8 @@ use mesh_gossip::Peers;
 use model::Version;
 use node_base::blocking;
 use node_base::leader::{Term, while_leader};
+use node_base::state::records::Change;
+use proxy_config::migration::CURRENT;
 use store_mvcc::{Caller, Image, TxnOp};
 use store_server::{LeaderDeadline, Limits, StoreServer};
 use tokio::sync::watch;
@@ -65,9 +68,17 @@ impl Migrator {
     }
 
     async fn commit(&self, image: Image) -> Result<(), Status> {
-        let (txn, request) = blocking::run(move || plan(&image)).await?;
+        let planned = image.clone();
+        let (txn, request) = blocking::run(move || plan(&planned)).await?;
         let (resources, deadline) = (txn.success.len(), LeaderDeadline::internal(&self.limits));
         let caller = Caller::Internal;
+        if resources == 0 && !migration::has_older_edition(&image) {
+            // The config stays as it is, so the history needs no version.
+            let records = migration::record(Change::new(), &image, Delivery::Migration);
+            let writer = self.server.writer();
+            let submitted = writer.submit(&caller, records.into_command(), deadline);
+            return submitted.await.map(drop);
+        }
         let committed = history::commit(&self.server, &caller, txn, &request, None, deadline);
         if let Some(outcome) = committed.await? {
             let version = outcome.config_revision;
@@ -98,10 +109,10 @@ pub(crate) fn plan(image: &Image) -> Result<(TxnOp, ChangeRequest), NotKept> {
     };
     let request = ChangeRequest {
         author: Author::skein(),
-        message: format!(
-            "Migrate from the defaults of edition {}",
-            migration::edition(image)
-        ),
+        message: match migration::edition(image) {
+            CURRENT => "Migrate from the defaults of 0.6".to_owned(),
+            edition => format!("Migrate from the defaults of edition {edition}"),
+        },
         delivery: Delivery::Migration,
         base: Some(image.config_revision()),
         ..ChangeRequest::default()

@@ -4,14 +4,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::MeshId;
+use model::{ConfigRevision, MeshId};
 use node_base::last_known_good::previous::{self, KeptConfig};
 use node_base::last_known_good::{ConfigWriter, LastKnownGood};
 use node_base::state::active_config::{ActiveConfig, Canaries};
+use node_base::state::hold::Hold;
 use node_base::state::info::NodeInfo;
 use proxy_config::compiled::TargetNode;
 use proxy_config::migration::{CURRENT, migrate};
-use proxy_config::{ConfigSet, Kind, Resource, compile};
+use proxy_config::{ConfigSet, Kind, Resource};
 use proxy_secrets::PrivateKeys;
 use tokio::sync::watch;
 
@@ -39,21 +40,35 @@ pub fn restore(
     let resources = parse(&saved, &ConfigSet::default());
     let displaced = DisplacedConfig {
         mesh_id: saved.mesh_id,
+        revision: saved.revision,
         resources: &resources,
     };
-    let substitute = (restrictions.displaces(saved.mesh_id, saved.revision))
-        .then(|| substitute(supervisor.data_dir(), &restrictions, &displaced, keys));
-    let config = substitute.flatten().unwrap_or(LoadedConfig {
-        revision: saved.revision,
-        resources,
-        linked: None,
+    // A config that already took the place of a quarantined one was saved as it was committed.
+    let is_held = restrictions.displaces(saved.mesh_id, saved.revision)
+        || matches!(
+            restrictions.hold(saved.mesh_id, saved.revision),
+            Some(Hold::Quarantined(_))
+        );
+    let substitute =
+        is_held.then(|| substitute(supervisor.data_dir(), &restrictions, &displaced, keys));
+    let Substitute {
+        config,
+        quarantined,
+    } = substitute.flatten().unwrap_or(Substitute {
+        config: LoadedConfig {
+            revision: saved.revision,
+            resources,
+            linked: None,
+        },
+        quarantined: None,
     });
     supervisor.resume(saved.mesh_id, config.revision);
-    let compiled = compile(&config.resources, target, None, config.revision);
     let hold = restrictions.hold(saved.mesh_id, config.revision);
+    let (compiled, fallback) = config.compile(target, None, quarantined);
     ActiveConfig {
         canaries: hold.as_ref().map_or(Canaries::Unknown, |_| Canaries::NONE),
         hold,
+        fallback,
         ..ActiveConfig::from_disk(compiled, saved.mesh_id)
     }
 }
@@ -61,7 +76,15 @@ pub fn restore(
 /// A config that the node may not run.
 pub struct DisplacedConfig<'a> {
     pub mesh_id: Option<MeshId>,
+    pub revision: ConfigRevision,
     pub resources: &'a ConfigSet,
+}
+
+/// The config that takes the place of another.
+pub struct Substitute {
+    pub config: LoadedConfig,
+    /// The newest quarantined version, whose protections stay. A pin restores its version exactly.
+    pub quarantined: Option<ConfigSet>,
 }
 
 /// Loads the config that takes the place of `displaced`. It is empty if all configs on disk are
@@ -71,7 +94,7 @@ pub fn substitute(
     restrictions: &Restrictions,
     displaced: &DisplacedConfig<'_>,
     keys: &dyn PrivateKeys,
-) -> Option<LoadedConfig> {
+) -> Option<Substitute> {
     let mut kept = previous::load(data_dir).unwrap_or_default();
     kept.retain(|it| it.mesh_id == displaced.mesh_id);
     let empty = KeptConfig::default();
@@ -90,10 +113,26 @@ pub fn substitute(
             resources.insert(Resource::clone(current));
         }
     }
-    Some(LoadedConfig {
+    let is_quarantined = |revision: ConfigRevision| {
+        restrictions.pin.is_none()
+            && revision > chosen.revision
+            && (restrictions.quarantine(displaced.mesh_id, revision)).is_some()
+    };
+    // The displaced version may not have reached the disk yet.
+    let newer = kept.iter().filter(|it| it.revision > displaced.revision);
+    let newest = (newer.filter(|it| is_quarantined(it.revision))).max_by_key(|it| it.revision);
+    let quarantined = match newest {
+        Some(newest) => Some(parse(newest, displaced.resources)),
+        None => is_quarantined(displaced.revision).then(|| displaced.resources.clone()),
+    };
+    let config = LoadedConfig {
         revision: chosen.revision,
         resources,
         linked: None,
+    };
+    Some(Substitute {
+        config,
+        quarantined,
     })
 }
 
@@ -132,7 +171,7 @@ pub async fn run(
             let modules = Arc::clone(&modules);
             let save = move || {
                 // In this order, a crash never leaves a config without its modules.
-                let resources = config.compiled.applied();
+                let resources = config.resources();
                 modules.save(resources);
                 let saved = writer.save(resources, config.mesh_id, config.revision());
                 saved.inspect(|()| {

@@ -3,8 +3,10 @@
 //! It names no store type, so a source need not be backed by a local store.
 
 use model::{ConfigRevision, MeshId};
-use node_base::state::active_config::Canaries;
-use proxy_config::{ConfigSet, Validated};
+use node_base::state::active_config::{Canaries, Fallback};
+use proxy_config::compiled::TargetNode;
+use proxy_config::{Compiled, ConfigSet, Validated, compile};
+use proxy_inspect::access::closed_fallback;
 
 /// A stream of committed config revisions.
 pub trait ConfigSource: Send {
@@ -43,4 +45,34 @@ pub struct LoadedConfig {
     pub resources: ConfigSet,
     /// The linked form of `resources`, if the source has it. This saves linking them again.
     pub linked: Option<Validated>,
+}
+
+impl LoadedConfig {
+    /// Compiles it for `target`, reusing what has not changed since `previous`. If it takes the place
+    /// of a `quarantined` version, what only that version protects is closed. Blocks.
+    pub fn compile(
+        self,
+        target: &TargetNode,
+        previous: Option<&Compiled>,
+        quarantined: Option<ConfigSet>,
+    ) -> (Compiled, Option<Fallback>) {
+        let Self {
+            revision,
+            resources,
+            linked,
+        } = self;
+        let compiled = match (&quarantined, linked) {
+            (Some(newer), _) => {
+                let closed = closed_fallback(&resources, newer);
+                compile(&closed, target, previous, revision)
+            }
+            (None, Some(linked)) => linked.compile(target, previous, revision),
+            (None, None) => compile(&resources, target, previous, revision),
+        };
+        let fallback = quarantined.map(|quarantined| Fallback {
+            resources,
+            quarantined,
+        });
+        (compiled, fallback)
+    }
 }

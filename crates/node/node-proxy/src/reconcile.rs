@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::{ConfigRevision, MeshId};
-use node_base::state::active_config::{ActiveConfig, Canaries, ListenerStatus};
-use node_base::state::hold::RESOURCE;
+use node_base::state::active_config::{ActiveConfig, Canaries, Fallback, ListenerStatus};
+use node_base::state::hold::{Hold, RESOURCE};
 use node_base::state::phase::{Phase, PhaseHandle};
 use node_config::persist::{self, DisplacedConfig};
 use node_config::safety::digest::ContentDigest;
@@ -18,7 +18,7 @@ use node_config::safety::restrictions::Restrictions;
 use node_config::safety::supervisor::ConfigSupervisor;
 use node_config::source::{ConfigSource, ConfigUpdate, LoadedConfig};
 use proxy_config::compiled::TargetNode;
-use proxy_config::{Compiled, compile};
+use proxy_config::{Compiled, ConfigSet};
 use proxy_dns::DnsDiscovery;
 use proxy_secrets::PrivateKeys;
 use proxy_server::{ListenerOutcome, ProxyServer};
@@ -121,8 +121,9 @@ impl Reconciler {
                 .await;
         }
         update.is_correction |= withheld.update.take().is_some_and(|it| it.is_correction);
-        // Only its content shows whether a quarantine applies to a correction, so `apply` decides.
-        if !update.is_correction && !self.restrictions().admits(update.mesh_id, revision) {
+        // `apply` decides about a quarantine, because it needs the version's content.
+        let hold = self.restrictions().hold(update.mesh_id, revision);
+        if !update.is_correction && matches!(hold, Some(Hold::Pinned(_))) {
             withheld.update = Some(update);
             return;
         }
@@ -184,7 +185,13 @@ impl Reconciler {
             self.record_probation(move |it| it.begin(mesh_id, revision, digest))
                 .await;
         }
+        let hold = self.restrictions().hold(mesh_id, revision);
+        let is_behind_quarantine = matches!(hold, Some(Hold::Quarantined(_)));
         if !self.restrictions().admits(mesh_id, revision) {
+            if is_behind_quarantine && mesh_id == previous.mesh_id && revision > previous.revision()
+            {
+                self.close_for(&config.resources, previous).await?;
+            }
             withheld.update = Some(ConfigUpdate {
                 mesh_id,
                 revision,
@@ -194,10 +201,41 @@ impl Reconciler {
             });
             return Ok(());
         }
-        let compiled = self.compile(config, previous).await?;
+        // After a restart, the source may replay the versions before a quarantined one.
+        let fallback = previous.fallback.as_ref().filter(|_| is_behind_quarantine);
+        let quarantined = fallback.map(|it| it.quarantined.clone());
+        let compiled = self.compile(config, quarantined, previous).await?;
         (withheld.displaced).take_if(|it| it.mesh_id != mesh_id || it.revision() <= revision);
         self.activate(compiled, mesh_id, false, canaries, stamp)
             .await;
+        Ok(())
+    }
+
+    /// Closes in `active` what only `quarantined` protects. The node may have died before it saved that.
+    async fn close_for(
+        &self,
+        quarantined: &ConfigSet,
+        active: &Arc<ActiveConfig>,
+    ) -> Result<(), JoinError> {
+        let known = active.fallback.as_ref().map(|it| &it.quarantined);
+        if known.is_some_and(|it| it.changed_since(quarantined).next().is_none()) {
+            return Ok(());
+        }
+        let config = LoadedConfig {
+            revision: active.revision(),
+            resources: active.resources().clone(),
+            linked: None,
+        };
+        let compiled = self.compile(config, Some(quarantined.clone()), active);
+        let (mesh_id, canaries) = (active.mesh_id, active.canaries.clone());
+        self.activate(
+            compiled.await?,
+            mesh_id,
+            active.is_from_disk,
+            canaries,
+            None,
+        )
+        .await;
         Ok(())
     }
 
@@ -212,6 +250,15 @@ impl Reconciler {
                 withheld.displaced = newest.or(Some(active));
             }
         } else {
+            // A pin reopens what a quarantine has closed, and its removal closes that again.
+            let must_reload = match restrictions.hold(active.mesh_id, active.revision()) {
+                Some(Hold::Pinned(_)) => active.fallback.is_some(),
+                Some(Hold::Quarantined(_)) => matches!(active.hold, Some(Hold::Pinned(_))),
+                None => false,
+            };
+            if must_reload {
+                self.substitute(&active).await;
+            }
             if let Some(update) = withheld.update.take() {
                 // The source may be replaying old revisions after a restart.
                 let is_outdated = withheld.displaced.as_ref().is_some_and(|it| {
@@ -230,7 +277,7 @@ impl Reconciler {
                 self.record_probation(move |it| it.resume(mesh_id, revision))
                     .await;
                 self.activate(
-                    it.compiled.clone(),
+                    (it.compiled.clone(), it.fallback.clone()),
                     mesh_id,
                     it.is_from_disk,
                     it.canaries.clone(),
@@ -255,17 +302,19 @@ impl Reconciler {
         let load = move || {
             let displaced = DisplacedConfig {
                 mesh_id: config.mesh_id,
-                resources: config.compiled.applied(),
+                revision: config.revision(),
+                resources: config.resources(),
             };
             persist::substitute(supervisor.data_dir(), &restrictions, &displaced, &*keys)
         };
-        let Ok(Some(config)) = spawn_blocking(load).await else {
+        let Ok(Some(substitute)) = spawn_blocking(load).await else {
             return false;
         };
+        let (config, quarantined) = (substitute.config, substitute.quarantined);
         let (mesh_id, revision) = (active.mesh_id, config.revision);
         self.record_probation(move |it| it.resume(mesh_id, revision))
             .await;
-        let Ok(compiled) = self.compile(config, active).await else {
+        let Ok(compiled) = self.compile(config, quarantined, active).await else {
             self.report_panic(active, revision);
             return false;
         };
@@ -284,16 +333,17 @@ impl Reconciler {
     async fn compile(
         &self,
         config: LoadedConfig,
+        quarantined: Option<ConfigSet>,
         previous: &Arc<ActiveConfig>,
-    ) -> Result<Compiled, JoinError> {
+    ) -> Result<(Compiled, Option<Fallback>), JoinError> {
         let (target, previous) = (self.target.clone(), Arc::clone(previous));
-        spawn_blocking(move || compile_for(&target, &config, &previous.compiled)).await
+        spawn_blocking(move || config.compile(&target, Some(&previous.compiled), quarantined)).await
     }
 
     /// Swaps `compiled` into the proxy.
     async fn activate(
         &self,
-        compiled: Compiled,
+        (compiled, fallback): (Compiled, Option<Fallback>),
         mesh_id: Option<MeshId>,
         is_from_disk: bool,
         canaries: Canaries,
@@ -317,6 +367,7 @@ impl Reconciler {
             canaries,
             stamp,
             hold: self.restrictions().hold(mesh_id, revision),
+            fallback,
             listeners: previous.listeners.clone(),
             never_opened: previous.never_opened.clone(),
         };
@@ -366,14 +417,6 @@ impl Reconciler {
             tracing::info!("every listener is open now");
         }
         self.active.send_replace(Arc::new(active));
-    }
-}
-
-/// Compiles `config` for `target`, reusing what has not changed since `previous`.
-fn compile_for(target: &TargetNode, config: &LoadedConfig, previous: &Compiled) -> Compiled {
-    match &config.linked {
-        Some(linked) => linked.compile(target, Some(previous), config.revision),
-        None => compile(&config.resources, target, Some(previous), config.revision),
     }
 }
 

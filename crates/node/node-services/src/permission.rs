@@ -8,7 +8,7 @@ use control_api::service as api;
 use mesh_identity::{IdentityRecord, Profile, Role};
 use model::NodeName;
 use nix::unistd::{Uid, User};
-use proxy_config::compiled::{CompiledConfig, ResourceName, TargetNode, UnixUser};
+use proxy_config::compiled::{CompiledConfig, ResourceName, Service, TargetNode, UnixUser};
 use proxy_config::resource::{NodeSelector, Spec};
 use proxy_config::{ConfigSet, Kind, ResourceId};
 use tls::service::ServiceId;
@@ -42,6 +42,14 @@ pub enum Refusal {
         node: NodeName,
     },
     #[error(
+        "the Service `{service}` has Secrets or keys, which the agent {node} gets only if the \
+         Service's `nodes` selects it; set that to a list of nodes, to labels, or to `all`"
+    )]
+    Confined {
+        service: ResourceName,
+        node: NodeName,
+    },
+    #[error(
         "the user {user} may not run the Service `{service}`; run it as {permitted}, or set the \
          Service's `user`"
     )]
@@ -52,17 +60,33 @@ pub enum Refusal {
     },
 }
 
-/// Checks against the config that this node runs.
+/// Checks this node against the config that it runs.
 pub(crate) fn check(
     config: &CompiledConfig,
     name: &ResourceName,
     node: &Candidate,
     user: &LocalUser,
 ) -> Result<(), Refusal> {
+    let service = check_peer(config, name, node)?;
+    if service.is_withheld {
+        return Err(Refusal::Confined {
+            service: name.clone(),
+            node: node.name.clone(),
+        });
+    }
+    check_user(name, service.user.as_ref(), user)
+}
+
+/// Checks any node against the config that this one runs. Only that node knows its user.
+pub(crate) fn check_peer<'a>(
+    config: &'a CompiledConfig,
+    name: &ResourceName,
+    node: &Candidate,
+) -> Result<&'a Service, Refusal> {
     let service = config.services.get(name);
     let service = service.ok_or_else(|| Refusal::UnknownService(name.clone()))?;
     check_node(name, service.nodes.as_ref(), node)?;
-    check_user(name, service.user.as_ref(), user)
+    Ok(service)
 }
 
 /// Checks against the config in a server's store.

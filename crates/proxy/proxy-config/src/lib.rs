@@ -50,6 +50,7 @@ pub use matching::value::{HeaderCondition, QueryCondition, ValueCondition};
 pub use pipeline::compile::boundary::Boundary;
 pub use pipeline::compile::warnings::{DnsNames, Environment, KnownNode};
 pub use pipeline::compile::{Compiled, RESOURCES_MAX, Validated, compile, validate_config};
+pub use pipeline::confinement::confinement_error;
 pub use pipeline::diff::{ListenerDiff, diff};
 pub use pipeline::parse::from_file::ReadFile;
 pub use pipeline::parse::merge::{StoredValue, defined_ids};

@@ -28,6 +28,7 @@ use crate::policy::upstream_http::UpstreamHttp;
 use crate::value::http::HeaderText;
 use crate::value::name::{DEFAULT_NAMESPACE, Name};
 use crate::value::path::EscapedSlashes;
+use crate::value::selector::NodeSelector;
 use crate::value::units::Time;
 
 /// The edition that needs no migration.
@@ -110,6 +111,19 @@ pub fn migrate_for_commit(stored: &ConfigSet, first: Edition) -> ConfigSet {
             spec.edition = None;
         }
     })
+}
+
+/// The step for a mesh that has agents. Up to 0.6, they got the Secrets and keys of every Service
+/// without `nodes`. It is not part of [`migrate`], because only the servers decide what agents get.
+pub fn keep_services_on_agents(stored: &ConfigSet) -> ConfigSet {
+    let names = stored.of_kind(Kind::Service).map(|it| it.name()).collect();
+    let mut migrated = stored.clone();
+    for service in stored.confined(&names) {
+        let mut service = service.clone();
+        service.metadata.nodes = Some(NodeSelector::ALL);
+        migrated.replace(service);
+    }
+    migrated
 }
 
 /// `migrated` without what the migration has added and 0.6 could reject: the new fields, and the

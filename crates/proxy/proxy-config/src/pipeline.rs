@@ -10,6 +10,7 @@
 
 pub(crate) mod clusters;
 pub(crate) mod compile;
+pub(crate) mod confinement;
 pub(crate) mod diff;
 mod edge;
 mod fault_starts;

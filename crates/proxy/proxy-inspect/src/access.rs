@@ -9,6 +9,7 @@ mod clients;
 mod comparison;
 mod defaults;
 mod examples;
+mod fallback;
 mod filters;
 mod findings;
 mod paths;
@@ -18,23 +19,31 @@ mod terms;
 mod transport;
 mod ways;
 
+use std::collections::BTreeSet;
+
 use proxy_config::ConfigSet;
 
 pub use defaults::REMOVED_FIELD;
-use findings::Findings;
+pub use fallback::closed_fallback;
+use findings::{Findings, OpenedRoute};
 pub use findings::{Opening, STEPS_MAX};
 use sites::Sites;
 
 /// What `after` allows and `before` did not. Lost protections come first, then grants. For files
 /// that are yet to be applied, `after` is the result of [`ConfigSet::keeping_defaults_of`].
 pub fn opened(before: &ConfigSet, after: &ConfigSet) -> Vec<Opening> {
+    analyse(before, after).0
+}
+
+/// The openings, and the routes of `after` that lose a protection.
+fn analyse(before: &ConfigSet, after: &ConfigSet) -> (Vec<Opening>, BTreeSet<OpenedRoute>) {
     let changed = Vec::from_iter(after.changed_since(before));
     let mut findings = Findings::default();
     defaults::compare(before, after, &mut findings);
     transport::compare(before, after, &changed, &mut findings);
     calls::compare(before, after, &changed, &mut findings);
     requests::compare(before, after, &changed, &mut findings);
-    findings.finish(after, &changed, || {
-        calls::restricts(before) || Sites::new(before).restricts()
-    })
+    let routes = std::mem::take(&mut findings.routes);
+    let was_protected = || calls::restricts(before) || Sites::new(before).restricts();
+    (findings.finish(after, &changed, was_protected), routes)
 }

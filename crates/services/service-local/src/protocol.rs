@@ -150,6 +150,14 @@ pub enum NodeMessage {
         /// The cause and the remedy.
         message: String,
     },
+    /// The command also listens where other machines can reach it. It precedes [`Self::Registered`],
+    /// and is sent for each start of the command, and after each change.
+    Exposed {
+        /// An address other than loopback, usually a wildcard.
+        address: SocketAddr,
+        /// Whether an enforced policy decides who may call the Service.
+        is_restricted: bool,
+    },
     /// The instance is registered and healthy.
     Registered,
     /// The instance is deregistered, and its command can stop.

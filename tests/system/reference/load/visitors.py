@@ -104,14 +104,15 @@ def customer(place: str) -> Send:
 
 
 def port_80(place: str) -> Send:
-    """A redirect to HTTPS, and a path that a filter denies."""
+    """The listener's redirect to HTTPS, a route's redirect, and a path that a filter denies."""
 
     def send() -> None:
+        for host, status in ((DOMAIN, 308), ("store.internal", 301)):
+            with closing(Connection(place, 80)) as connection:
+                headers, _ = fetch(connection, "/cart", status, {"host": host})
+            require(headers["location"] == f"https://{DOMAIN}/cart", f"redirected to {headers['location']}")
         with closing(Connection(place, 80)) as connection:
-            headers, _ = fetch(connection, "/cart", 301, {"host": DOMAIN})
-        require(headers["location"] == f"https://{DOMAIN}/cart", f"redirected to {headers['location']}")
-        with closing(Connection(place, 80)) as connection:
-            _, error = fetch(connection, "/admin", 403, {"host": DOMAIN})
+            _, error = fetch(connection, "/admin", 403, {"host": "store.internal"})
         require(b"<title>Forbidden</title>" in error, f"the error page is {error!r}")
 
     return send

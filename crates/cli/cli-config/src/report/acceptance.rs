@@ -30,7 +30,7 @@ pub(super) fn blocking(impact: &Impact, is_staged: bool) -> Impact {
 }
 
 /// Why a change is refused, and how to accept it.
-pub(super) fn refusal(impact: &Impact) -> String {
+pub(crate) fn refusal(impact: &Impact) -> String {
     let ids = &impact.unaccepted;
     let opens = impact.access.iter().any(|it| ids.contains(&it.id));
     let fails = impact.rows.iter().any(|it| ids.contains(&it.id));

@@ -65,7 +65,7 @@ impl Serve {
     pub fn run(self) -> ExitCode {
         let mut output = Output::standard(Format::Text);
         if self.print {
-            let yaml = Site::new(self.site).map(|site| site.yaml(Variant::LATEST));
+            let yaml = Site::new(self.site, self.name).map(|site| site.yaml(Variant::Latest));
             let printed = yaml.and_then(|yaml| output.raw(yaml.as_bytes()));
             return output.finish(printed);
         }
@@ -73,7 +73,7 @@ impl Serve {
     }
 
     fn prepare(self, output: &mut Output<'_>) -> Result<Settings, CommandError> {
-        let site = Site::new(self.site)?;
+        let mut site = Site::new(self.site, None)?;
         let confined = confined_node().map_err(|error| {
             CommandError::failed(format!("failed to open a port on loopback: {error}"))
         })?;
@@ -109,6 +109,7 @@ impl Serve {
             found(&node.clone().resolve_new(&Host::Ip(standalone::IP))?.options)?;
         }
         let mut settings = node.resolve()?;
+        site.node = Some(settings.options.name.clone());
         // The directory of an earlier run is no longer allowed.
         settings.options.files_roots = files_roots;
         // The previous site may be open to more clients than this one.
@@ -157,7 +158,7 @@ fn found(options: &NodeOptions) -> Result<(), CommandError> {
 /// Applies the site to the running node, and prints each URL once it works.
 async fn publish(site: Site, node: NodeOptions) -> Result<(), CommandError> {
     let mut output = Output::standard(Format::Text);
-    let resources = site.resources(Variant::LATEST)?;
+    let resources = site.resources(Variant::Latest)?;
     let session = Box::pin(own_session::open(&node)).await?;
     let mut record = ServeRecord::load(&node.data_dir)?.unwrap_or_else(ServeRecord::founding);
     let revision = Box::pin(ownership::apply(&session, &site, &mut output)).await?;

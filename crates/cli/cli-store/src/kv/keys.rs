@@ -13,6 +13,7 @@ use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::key_value::KeyValueReport;
 use cli_base::output::{Format, Output, Report};
+use cli_config::raw_write::ConfigGuard;
 use control_api::change::HistoryRequest;
 use model::CONFIG_PREFIX;
 use serde::Serialize;
@@ -73,6 +74,8 @@ pub struct Del {
     /// Delete all keys that start with KEY
     #[arg(long)]
     prefix: bool,
+    #[command(flatten)]
+    guard: ConfigGuard,
 }
 
 /// Returns the `key` and `range_end` of an etcd request.
@@ -137,6 +140,7 @@ impl MeshCommand for Get {
 impl MeshCommand for Del {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (key, range_end) = range(&self.key, self.prefix);
+        (self.guard.check_delete((&key, &range_end), session, output)).await?;
         let request = DeleteRangeRequest {
             key: key.into(),
             range_end: range_end.into(),

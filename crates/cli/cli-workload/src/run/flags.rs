@@ -39,7 +39,7 @@ Signals are passed on to the command; SIGTERM and SIGINT first drain the instanc
 repeated. The exit code is the command's: 126 if it cannot be executed, and 127 if it is not found.")]
 pub struct Run {
     /// Name of the Service, or NAMESPACE/NAME
-    service: String,
+    pub(super) service: String,
     /// Run the command in a network namespace of its own; needs `nft` and `ip`
     #[arg(long, conflicts_with_all = ["any_process", "unix", "address"])]
     pub(super) isolate: bool,
@@ -60,6 +60,9 @@ pub struct Run {
     /// Register the port even if another process of this user listens on it, as for `docker run -p`
     #[arg(long, requires = "ports")]
     any_process: bool,
+    /// Let the command listen beyond loopback although an Authorization covers its Service
+    #[arg(long, requires = "ports", conflicts_with = "isolate")]
+    pub(super) allow_exposed: bool,
     /// Unix socket that the command listens on, instead of a port
     #[arg(long, value_name = "PATH", conflicts_with_all = ["ports", "address"])]
     pub(super) unix: Option<PathBuf>,

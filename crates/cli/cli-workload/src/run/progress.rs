@@ -12,7 +12,7 @@ use super::settings::First;
 
 /// A shorter wait for the node is not worth a message.
 const QUIET_WAIT: Duration = Duration::from_secs(1);
-/// Release 0.2 does not end a session on request.
+/// How long the node may take to end a session on request.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A session, and what has been reported about it.
@@ -158,6 +158,7 @@ impl Progress {
                 }
             }
             Event::Drained
+            | Event::Exposed { .. }
             | Event::History(_)
             | Event::RestartOrder(_)
             | Event::Restart(_)

@@ -56,6 +56,11 @@ pub(crate) enum Event {
     Accepted(Accepted),
     /// What the node is waiting for.
     Waiting(String),
+    /// See [`NodeMessage::Exposed`].
+    Exposed {
+        address: SocketAddr,
+        is_restricted: bool,
+    },
     Registered,
     Drained,
     Warning(String),
@@ -308,6 +313,13 @@ impl Session {
             NodeMessage::Refused(refusal) => return Err(SessionError::Refused(refusal)),
             NodeMessage::Waiting { reason } => Event::Waiting(reason),
             NodeMessage::Warning { message } => Event::Warning(message),
+            NodeMessage::Exposed {
+                address,
+                is_restricted,
+            } => Event::Exposed {
+                address,
+                is_restricted,
+            },
             NodeMessage::Registered => Event::Registered,
             NodeMessage::Drained if self.is_draining => {
                 self.is_draining = false;

@@ -4,12 +4,17 @@
 //! lets the command inherit the signals that `nohup` or a shell has set to be ignored.
 
 use std::os::fd::AsFd;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, raise};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::Pid;
 use tokio::net::unix::pipe;
+
+/// `timeout` delivers one signal twice, to the process and to its group. A repetition within this
+/// time is not a request to skip the drain.
+pub(super) const DUPLICATE_WINDOW: Duration = Duration::from_millis(200);
 
 const FORWARDED: [Signal; 8] = [
     Signal::SIGHUP,
@@ -150,6 +155,17 @@ pub(super) fn die_of(signal: i32) {
     {
         let _ = SigSet::from(signal).thread_unblock();
         let _ = raise(signal);
+    }
+}
+
+/// Waits for a new SIGTERM or SIGINT after the command has ended.
+pub(super) async fn interrupted(signals: &Signals) {
+    let started = Instant::now();
+    while let Ok(received) = signals.next().await {
+        let is_stop = matches!(received.signal, Signal::SIGTERM | Signal::SIGINT);
+        if is_stop && started.elapsed() >= DUPLICATE_WINDOW {
+            return;
+        }
     }
 }
 

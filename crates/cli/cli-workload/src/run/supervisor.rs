@@ -8,12 +8,14 @@ use std::pin::Pin;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
+use cli_base::error::{CommandError, ErrorKind};
 use nix::sys::signal::Signal;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::child::Child;
 use super::exec::Launcher;
+use super::exposure::Exposure;
 use super::flags::Run;
 use super::probe::Probe;
 use super::processes::{self, Processes};
@@ -21,11 +23,8 @@ use super::progress::Progress;
 use super::release::Releases;
 use super::session::Event;
 use super::settings::{Follower, Reloadable};
-use super::signals::{Received, Signals};
+use super::signals::{DUPLICATE_WINDOW, Received, Signals};
 
-/// `timeout` delivers one signal twice, to the process and to its group. A repetition within this
-/// time is not a request to skip the drain.
-const DUPLICATE_WINDOW: Duration = Duration::from_millis(200);
 /// A process that waits for a disk, or that has changed its user, can outlast SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How soon a fix ends the wait between two starts.
@@ -49,6 +48,7 @@ pub(super) struct Supervisor<'a> {
     probe_problem: watch::Receiver<Option<String>>,
     stop: Option<StopRequest>,
     releases: Releases,
+    exposure: Exposure,
     check: Option<Check<'a>>,
     /// The command's processes are being stopped, and a check would be taken for one of them.
     is_clearing: bool,
@@ -74,6 +74,8 @@ enum Wake {
     Stop(Received),
     Drained,
     Restart,
+    /// The command must be stopped, for this reason.
+    Exposed(String),
 }
 
 impl<'a> Supervisor<'a> {
@@ -102,6 +104,7 @@ impl<'a> Supervisor<'a> {
             probe_problem: watch::channel(None).1,
             stop: None,
             releases,
+            exposure: Exposure::new(run.allow_exposed),
             check: None,
             is_clearing: false,
         };
@@ -109,9 +112,18 @@ impl<'a> Supervisor<'a> {
         Ok(supervisor)
     }
 
-    /// Returns when the command has ended for good. An instance gets the first SIGTERM or SIGINT
-    /// only after it has drained.
-    pub(super) async fn wait(mut self) -> io::Result<ExitStatus> {
+    /// Returns when the command has ended for good.
+    pub(super) async fn wait(mut self) -> Result<ExitStatus, CommandError> {
+        let failed = |error| CommandError::failed(format!("lost track of the command: {error}"));
+        let status = self.supervise().await.map_err(failed)?;
+        let refusal = self.exposure.refusal().filter(|_| self.stop.is_none());
+        refusal.map_or(Ok(status), |it| {
+            Err(CommandError::new(ErrorKind::Refused, it))
+        })
+    }
+
+    /// An instance gets the first SIGTERM or SIGINT only after it has drained.
+    async fn supervise(&mut self) -> io::Result<ExitStatus> {
         loop {
             if let Some(status) = self.status {
                 self.finish().await?;
@@ -138,6 +150,15 @@ impl<'a> Supervisor<'a> {
                         self.progress.note(reason);
                         self.restart().await?;
                     }
+                }
+                // It counts as a failed start, so a deploy returns to the previous release.
+                Wake::Exposed(reason) if self.settings.exited(false, reason.clone()) => {
+                    self.progress.note(reason);
+                    self.restart().await?;
+                }
+                Wake::Exposed(_) => {
+                    self.progress.session.drain();
+                    self.stop_command().await?;
                 }
                 Wake::Restart => self.restart().await?,
                 Wake::Exited(_) | Wake::Drained => {}
@@ -226,6 +247,7 @@ impl<'a> Supervisor<'a> {
             .map_err(failed)?;
         self.child.other = other;
         (self.status, self.forwarded) = (None, None);
+        self.exposure.restart();
         self.start_probe();
         self.progress.session.resume();
         Ok(())
@@ -404,8 +426,13 @@ impl<'a> Supervisor<'a> {
                 () = self.settings.due(), if takes_settings => {}
                 event = self.progress.session.next() => {
                     self.settings.observe(&event);
+                    if let Some(reason) = self.exposure.observe(&event, &self.run.service) {
+                        return Ok(Wake::Exposed(reason));
+                    }
                     match event {
                         Event::Drained => return Ok(Wake::Drained),
+                        // The service manager must not take a refused command for ready.
+                        Event::Registered if self.exposure.refusal().is_some() => {}
                         event => self.progress.report(event),
                     }
                 }
@@ -454,17 +481,6 @@ impl<'a> Supervisor<'a> {
     fn report_settings(&mut self) {
         if let Some(news) = self.settings.report(&mut self.progress.session) {
             self.progress.note(news);
-        }
-    }
-}
-
-/// Waits for a new SIGTERM or SIGINT after the command has ended.
-pub(super) async fn interrupted(signals: &Signals) {
-    let started = Instant::now();
-    while let Ok(received) = signals.next().await {
-        let is_stop = matches!(received.signal, Signal::SIGTERM | Signal::SIGINT);
-        if is_stop && started.elapsed() >= DUPLICATE_WINDOW {
-            return;
         }
     }
 }

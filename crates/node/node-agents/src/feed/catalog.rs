@@ -43,7 +43,7 @@ pub(super) struct Catalog {
     previous: Option<Arc<Self>>,
 }
 
-/// Whether endpoints, certificates or ticket keys may differ between the images.
+/// Whether anything that agents get, besides the config, may differ between the images.
 pub(super) fn is_changed(before: &Image, after: &Image) -> bool {
     let Ok(changes) = after.changes_since(before.revision() + 1) else {
         return true;
@@ -52,6 +52,7 @@ pub(super) fn is_changed(before: &Image, after: &Image) -> bool {
     events.any(|event| event.kv.key().starts_with(ENDPOINT_PREFIX.as_bytes()))
         || records::changed(before, after, acme::PREFIX)
         || records::changed(before, after, tickets::KEY)
+        || records::changed(before, after, migration::CONFINEMENT)
 }
 
 impl Catalog {
@@ -114,6 +115,7 @@ impl Catalog {
             ];
         }
         self.terms.advance(&config.set);
+        self.terms.agents_get_all_secrets = migration::agents_get_all_secrets(image);
         self.config_revision = config.config_revision;
         self.config = config.stored.clone();
         self.linked = config.checked.clone();

@@ -8,18 +8,20 @@ use bytes::Bytes;
 use control_api::v1;
 use mesh_identity::Role;
 use mesh_report::impact::{Assessment, AssessmentResult, Impact, Replays};
-use mesh_report::report::ImpactRow;
+use mesh_report::report::{ImpactRow, ReportRequest};
 use model::ConfigRevision;
 use node_agents::feed;
 use node_base::blocking;
-use node_config::admission::DryRun;
+use node_config::admission::{Confinement, DryRun};
 use node_config::history::{self, Access, ChangeRequest};
+use node_config::migration;
 use node_config::staging::{record, series};
 use node_mesh::reports::Reporters;
 use node_observe::status::handle::StatusHandle;
 use node_trust::identity::stored;
 use parking_lot::Mutex;
 use proxy_config::Change;
+use proxy_config::compiled::ResourceName;
 use proxy_config::migration::{migrate, readable_by_0_6, source_edition};
 use proxy_inspect::access::{Opening, opened};
 use proxy_syntax::Diagnostic;
@@ -126,6 +128,27 @@ impl Assessor {
         assessed
     }
 
+    /// The refusal of a change that would take a Service from a worker on an agent. Admission knows
+    /// only the registered instances, and a worker has no port to register.
+    pub(super) async fn confined_workers(&self, candidate: &Candidate) -> Option<String> {
+        let DryRun { before, after, .. } = &candidate.validated;
+        let configs = [before.resources(), after.resources()];
+        let confinement = Confinement::of(&candidate.image, configs)?;
+        let request = ReportRequest {
+            settings: true,
+            ..ReportRequest::default()
+        };
+        let reports = self.reporters.all(&request).await.reports;
+        let errors = confinement.errors(|ResourceName { namespace, name }| {
+            let service = format!("{namespace}/{name}");
+            let running = reports
+                .iter()
+                .filter(|(_, report)| report.settings.iter().any(|it| it.service == service));
+            running.map(|(node, _)| node.clone()).collect()
+        });
+        errors.first().map(ToString::to_string)
+    }
+
     /// Keeps the assessment for the dashboard. `version` is set if the change was committed.
     pub(super) fn remember(
         &self,
@@ -179,6 +202,7 @@ impl Assessor {
             before: readable_by_0_6(validated.before.resources()),
             after: readable_by_0_6(validated.after.resources()),
             revision_min,
+            agents_get_all_secrets: migration::agents_get_all_secrets(image),
             bytes_max: budget.bytes,
             deadline: start + time / 2,
             cache: Arc::clone(&self.selections),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use control_api::v1;
 use model::ConfigRevision;
 use node_config::history::{self, Version};
-use node_config::serve;
+use proxy_config::migration::SERVE_OWNER;
 use proxy_syntax::Diagnostic;
 use serde_json::Value;
 use store_mvcc::Image;
@@ -25,7 +25,7 @@ pub(super) fn of_owned(changes: &[v1::Change]) -> Vec<Diagnostic> {
     let warning = |change: &v1::Change| {
         let (before, after) = (json(&change.before), json(&change.after));
         // `skein serve` keeps edits.
-        let owner = before["owner"].as_str().filter(|it| *it != serve::OWNER)?;
+        let owner = before["owner"].as_str().filter(|it| *it != SERVE_OWNER)?;
         let text = format!(
             "it belongs to `{owner}`, whose next apply can undo this change; make the same change \
              in its files, or pass --owner {owner} if these are its files"

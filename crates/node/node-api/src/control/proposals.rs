@@ -34,6 +34,8 @@ pub(crate) struct Proposer {
     pub(crate) before: ConfigSet,
     pub(crate) after: ConfigSet,
     pub(crate) revision_min: ConfigRevision,
+    /// See [`SelectorTerms::agents_get_all_secrets`].
+    pub(crate) agents_get_all_secrets: bool,
     /// The size of one node's proposal.
     pub(crate) bytes_max: usize,
     /// Each uncached class costs a pass over the config. None is started after this time.
@@ -53,6 +55,7 @@ impl Proposer {
         }
         let mut cache = self.cache.lock().clone();
         cache.terms.advance(&self.before);
+        cache.terms.agents_get_all_secrets = self.agents_get_all_secrets;
         let mut new_terms = cache.terms.clone();
         new_terms.advance(&self.after);
         let mut groups = BTreeMap::<_, Vec<_>>::new();
@@ -144,6 +147,7 @@ mod tests {
             before: config(before),
             after: config(after),
             revision_min: ConfigRevision(0),
+            agents_get_all_secrets: false,
             bytes_max: 1 << 20,
             deadline: Instant::now() + Duration::from_secs(3600),
             cache: Arc::default(),

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use control_api::v1;
 use mesh_identity::Role;
 use model::CONFIG_PREFIX;
-use node_config::{key_policy, serve};
+use node_config::key_policy;
 use node_trust::identity::stored;
-use proxy_config::{DEFAULT_NAMESPACE, Environment, Kind, KnownNode, Validated};
+use proxy_config::{DEFAULT_NAMESPACE, Environment, KnownNode, Validated};
 use proxy_secrets::certificate_names;
 use proxy_syntax::Diagnostic;
 use store_mvcc::{Caller, Image, KeyRange};
@@ -48,7 +48,6 @@ impl Review<'_> {
         all.extend(self.after.revocation_warnings_since(self.before));
         all.extend(self.after.detachment_warnings_since(self.before));
         all.extend(self.after.withdrawal_warnings_since(self.before));
-        all.extend(self.plain_text_warnings());
         all.extend(match self.is_manual {
             true => manual_changes::of_owned(self.changes),
             false => manual_changes::overwritten(self.image, self.changes),
@@ -66,21 +65,6 @@ impl Review<'_> {
             shown.push(summary(message.to_owned(), remedy));
         }
         shown
-    }
-
-    /// The virtual hosts that bypass the redirect of `skein serve --domain`.
-    fn plain_text_warnings(&self) -> Vec<Diagnostic> {
-        let config = self.after.resources();
-        let has_redirect = config.of_kind(Kind::Listener).any(|it| {
-            it.owner() == Some(serve::OWNER) && it.metadata.name.to_string() == "serve-redirect"
-        });
-        let warning = |change| {
-            let id = changed_id(change)?;
-            let text = serve::plain_text_warning(config.resource(&id)?)?;
-            Some(Diagnostic::new(id.to_string(), "", text))
-        };
-        let changes = self.changes.iter().filter(|_| has_redirect);
-        changes.filter_map(warning).collect()
     }
 
     fn key_policy_warnings(&self) -> Vec<Diagnostic> {

@@ -243,6 +243,11 @@ impl ConfigWriter<'_> {
             if let (Some(cause), false) = (&candidate.validated.must_wait, write.dry_run) {
                 return Err(Proposed::No.mark(refused(cause)));
             }
+            if !request.delivery.is_rollback()
+                && let Some(cause) = assessor.confined_workers(&candidate).await
+            {
+                return Err(Proposed::No.mark(refused(&cause)));
+            }
             written.assessed = assessor.assess(candidate).await;
             written.warnings = written.assessed.warnings.drain(..).map(warning).collect();
             // The verdict holds only for the config that was assessed.

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use model::{ConfigRevision, MeshId};
-use proxy_config::Compiled;
 use proxy_config::compiled::ResourceName;
+use proxy_config::{Compiled, ConfigSet};
 
 use crate::state::hold::Hold;
 
@@ -22,11 +22,22 @@ pub struct ActiveConfig {
     pub stamp: Option<u64>,
     /// Why the node does not run a newer config.
     pub hold: Option<Hold>,
+    /// Set if `compiled` has closed what a quarantined version protects.
+    pub fallback: Option<Fallback>,
     pub canaries: Canaries,
     /// The result of opening each listener.
     pub listeners: Vec<ListenerStatus>,
     /// Those of the first listeners of this process that have never been open.
     pub never_opened: BTreeSet<ResourceName>,
+}
+
+/// A version that runs in place of a quarantined one.
+#[derive(Clone)]
+pub struct Fallback {
+    /// Its resources as they were committed.
+    pub resources: ConfigSet,
+    /// Those of the newest quarantined version.
+    pub quarantined: ConfigSet,
 }
 
 /// Whether one listener of the config is open.
@@ -68,6 +79,7 @@ impl ActiveConfig {
             is_from_disk: true,
             stamp: None,
             hold: None,
+            fallback: None,
             canaries: Canaries::Unknown,
             listeners: Vec::new(),
             never_opened: BTreeSet::new(),
@@ -76,6 +88,12 @@ impl ActiveConfig {
 
     pub fn revision(&self) -> ConfigRevision {
         self.compiled.config.config_revision
+    }
+
+    /// The resources of this revision, without what a quarantine has changed.
+    pub fn resources(&self) -> &ConfigSet {
+        let fallback = self.fallback.as_ref().map(|it| &it.resources);
+        fallback.unwrap_or_else(|| self.compiled.applied())
     }
 
     /// Whether this is a committed config, as opposed to the empty one of a new node.

@@ -134,10 +134,12 @@ impl<'a> Protections<'a> {
     }
 }
 
-/// Gives the refusal of a downgrade a remedy that works: omitting one of these settings keeps it.
+/// Gives the refusal of a downgrade a remedy that works, where omitting the field does not.
 pub(super) fn explain_downgrade(error: &mut Diagnostic) {
     if matches!(&*error.path, "bind_ipv6" | "links_leave_root") {
         error.remedy =
             "set it to `true`, which opens what it closes, and then remove it".to_owned();
+    } else if error.path == "nodes" {
+        error.remedy = "select the nodes by their names or labels instead".to_owned();
     }
 }

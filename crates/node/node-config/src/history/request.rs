@@ -43,7 +43,7 @@ impl Default for Delivery {
 
 impl Delivery {
     /// Whether the change restores a config that the nodes have run.
-    pub(crate) fn is_rollback(self) -> bool {
+    pub fn is_rollback(self) -> bool {
         !matches!(self, Self::Default { .. } | Self::AllNow)
     }
 

@@ -1,5 +1,6 @@
 //! Tests of the migration from its first load to a rollback behind it.
 
+use mesh_identity::{Addresses, IdentityId, IdentityRecord, KeyPair, record_key};
 use model::{CONFIG_PREFIX, Version};
 use node_trust::secrets::data_keys::DataKeys;
 use proxy_config::resource::{DefaultsSpec, Spec};
@@ -288,4 +289,52 @@ fn the_commit_waits_for_every_node_and_for_a_rollout() {
     let cached = mesh.cache.at_least(&mesh.image()).clone();
     assert!(cached.served().all(|config| config.set.len() == 2));
     assert_eq!(cached.served().count(), 2);
+}
+
+impl Mesh {
+    fn add_agent(&mut self) {
+        let record = IdentityRecord {
+            id: IdentityId::generate(),
+            role: Role::Agent,
+            name: "a1".parse().unwrap(),
+            labels: BTreeMap::new(),
+            public_key: KeyPair::generate().public_key(),
+            hosts: Vec::new(),
+            node_id: None,
+            addresses: Addresses::default(),
+            token_id: None,
+            created_at: 0,
+        };
+        let change = Change::new().put(&record_key::identity(record.id), &record, None);
+        let proposal = Proposal::internal(change.into_command());
+        self.store.machine.apply(&proposal).result.unwrap();
+    }
+}
+
+#[test]
+fn only_in_a_mesh_with_agents_do_services_keep_their_keys_there() {
+    const NOTES: &str = "default/Service/notes";
+    for has_agent in [false, true] {
+        let mut mesh = Mesh::upgraded(&[]);
+        mesh.store.set(&BTreeMap::from([
+            canonical(DEFAULTS, "edition: v0.5"),
+            canonical(NOTES, "keys: true"),
+            canonical("default/Service/web", "ports: [80]"),
+        ]));
+        if has_agent {
+            mesh.add_agent();
+        }
+        assert!(agents_get_all_secrets(&mesh.image()));
+        mesh.migrate();
+        assert!(!agents_get_all_secrets(&mesh.image()));
+        assert_eq!(mesh.stored(NOTES).contains(r#""nodes":"all""#), has_agent);
+        assert!(!mesh.stored("default/Service/web").contains("nodes"));
+
+        // A rollback migrates only the versions that need it.
+        mesh.put(NOTES, "keys: true").unwrap();
+        mesh.roll_back(1);
+        assert_eq!(mesh.stored(NOTES).contains("nodes"), has_agent);
+        mesh.roll_back(3);
+        assert!(!mesh.stored(NOTES).contains("nodes"));
+    }
 }

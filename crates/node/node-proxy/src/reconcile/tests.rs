@@ -8,7 +8,7 @@ use node_base::options::NodeOptions;
 use node_base::state::event_log::EventLog;
 use node_base::state::hold::Failure;
 use node_config::safety::local::{LocalConfigs, unpin};
-use proxy_config::{ConfigSet, parse_documents};
+use proxy_config::{compile, parse_documents};
 use proxy_secrets::PlaintextKeys;
 use proxy_server::ProxyOptions;
 use tokio::sync::{mpsc, oneshot};

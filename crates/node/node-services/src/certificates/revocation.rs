@@ -7,7 +7,7 @@ use proxy_config::compiled::CompiledConfig;
 use tls::LoadError;
 use tls::service::{Holder, PeerCheck, ServiceId, ServiceTrust};
 
-use crate::permission::{self, Candidate, LocalUser, service_name};
+use crate::permission::{self, Candidate, service_name};
 
 /// What the proxy requires of its peers under this trust document and config.
 pub(super) fn requirements(
@@ -45,6 +45,6 @@ pub(super) fn check(
             .map_err(|_| "the peer's node name is invalid")?,
         labels: holder.labels.clone(),
     };
-    // Only the peer's own node knows its user.
-    permission::check(config, &service, &node, &LocalUser::root()).map_err(|it| it.to_string())
+    let permitted = permission::check_peer(config, &service, &node);
+    permitted.map(drop).map_err(|it| it.to_string())
 }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use mesh_identity::Role;
 use node_base::audit::AuditLog;
+use node_config::migration;
 use node_trust::identity::local::LocalIdentity;
 use node_trust::identity::verifier::{MeshCaller, Verdict, Verifier};
 use parking_lot::Mutex;
@@ -215,6 +216,13 @@ impl KeyAccess {
         if node.role() != Role::Server {
             let node = Candidate::of_identity(&node.record, &BTreeMap::new());
             permission::check_stored(config, service, &node, &LocalUser::root()).map_err(denied)?;
+            let is_confined = config.resource(&id).is_some_and(|it| it.is_confined(false));
+            if is_confined && !migration::agents_get_all_secrets(image) {
+                return Err(denied(Refusal::Confined {
+                    service: service.clone(),
+                    node: node.name,
+                }));
+            }
         }
         match config.resource(&id).map(|it| &it.spec) {
             Some(Spec::Service(spec)) if spec.keys => Ok(()),

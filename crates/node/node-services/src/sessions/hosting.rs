@@ -81,6 +81,8 @@ struct WatchedPort<'a> {
     owner: OwnerCheck<'a>,
     listener: Listener,
     has_listened: bool,
+    /// What the holder was last sent about an open port.
+    exposure: Option<NodeMessage>,
 }
 
 impl Hosting<'_> {
@@ -161,6 +163,7 @@ impl Hosting<'_> {
         loop {
             for port in &mut *ports {
                 port.check().await;
+                port.report_exposure().await;
             }
             let status = self.update(hosted, ports);
             let condition = Condition {
@@ -360,6 +363,7 @@ impl<'a> WatchedPort<'a> {
             owner: OwnerCheck::new(hosting.user.uid, hosting.instance.any_process, hosting.peer),
             listener: Listener::Absent(None),
             has_listened: false,
+            exposure: None,
         }
     }
 
@@ -376,6 +380,26 @@ impl<'a> WatchedPort<'a> {
             _ => self.owner.check(&self.offer.listen).await,
         };
         self.has_listened |= !matches!(self.listener, Listener::Absent(_));
+    }
+
+    /// The holder decides whether to stop the command, because it knows how long that has run.
+    async fn report_exposure(&mut self) {
+        let Hosting {
+            service,
+            catalog,
+            peer,
+            ..
+        } = self.hosting;
+        let address = self.socket().ok().and_then(|it| it.exposed);
+        let exposure = address.map(|address| NodeMessage::Exposed {
+            address,
+            is_restricted: catalog.config().policy.restricts(service),
+        });
+        if std::mem::replace(&mut self.exposure, exposure.clone()) != exposure
+            && let Some(message) = exposure
+        {
+            peer.send(message).await;
+        }
     }
 
     /// Fails with what the port is waiting for.

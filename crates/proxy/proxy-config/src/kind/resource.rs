@@ -89,7 +89,7 @@ pub struct Metadata {
     /// The nodes on which the resource applies. Not allowed for `Defaults`, `Secret`, `Plugin`,
     /// `Settings`, `KeyPolicy` and `RolloutPolicy`. For a `Service`, the nodes that may run it.
     ///
-    /// Default: all nodes.
+    /// Default: all nodes, but only the servers for a `Service` that has Secrets or `keys`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<NodeSelector>,
 }
@@ -240,9 +240,10 @@ impl Resource {
             .collect()
     }
 
-    /// The nodes that compile the resource. Every node compiles every Service, to call it.
+    /// The nodes that compile the resource; `None` for all. Every node compiles every Service, to
+    /// call it.
     pub fn nodes(&self) -> Option<&NodeSelector> {
         let nodes = self.metadata.nodes.as_ref();
-        nodes.filter(|_| self.kind() != Kind::Service)
+        nodes.filter(|it| !it.is_all() && self.kind() != Kind::Service)
     }
 }

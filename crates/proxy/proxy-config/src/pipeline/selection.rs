@@ -11,6 +11,7 @@ use model::NodeName;
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::virtual_host::service_hosts::is_service_host;
 use crate::kind::{Kind, Spec};
+use crate::pipeline::confinement;
 use crate::pipeline::set::ConfigSet;
 use crate::policy::tls::downstream::ListenerTlsSpec;
 use crate::value::name::ResourceName;
@@ -22,6 +23,8 @@ pub struct SelectorTerms {
     source: ConfigSet,
     names: Counts<NodeName>,
     labels: Counts<(String, String)>,
+    /// The migration has yet to write `nodes: all`, so no Service is confined to the servers.
+    pub agents_get_all_secrets: bool,
 }
 
 /// What a config's selectors can tell about a node. Nodes of one class get the same [`Selection`].
@@ -30,6 +33,7 @@ pub struct NodeClass {
     /// `None` if no selector mentions the name.
     name: Option<NodeName>,
     labels: BTreeMap<String, String>,
+    gets_all_secrets: bool,
 }
 
 /// The part of a config that the nodes of one class need. Cheap to clone.
@@ -46,6 +50,8 @@ pub struct Selection {
     services: Counts<ResourceName>,
     /// The services of the selected clusters, and those that the selected listeners route to.
     upstreams: Counts<ResourceName>,
+    /// The Services whose Settings refer to a Secret, whether or not those are selected.
+    secret_recipients: Counts<ResourceName>,
 }
 
 impl SelectorTerms {
@@ -79,6 +85,7 @@ impl SelectorTerms {
         NodeClass {
             name: self.mentions(&node.node).then(|| node.node.clone()),
             labels: labels.filter(|label| self.labels.contains(label)).collect(),
+            gets_all_secrets: self.agents_get_all_secrets,
         }
     }
 }
@@ -124,6 +131,7 @@ impl Selection {
             references: Counts::default(),
             services: Counts::default(),
             upstreams: Counts::default(),
+            secret_recipients: Counts::default(),
         }
     }
 
@@ -159,6 +167,7 @@ impl Selection {
         let before = std::mem::replace(&mut self.source, config.clone());
         let references_before = self.references.clone();
         let mut changed = changed_or_moved(&before, config);
+        changed.extend(self.update_secret_recipients(&before, &changed));
         if self.update_http_listeners(&changed) || before.has_services() != config.has_services() {
             changed.extend(config.of_kind(Kind::VirtualHost).map(|host| host.id()));
         }
@@ -173,6 +182,29 @@ impl Selection {
                 self.selected.adopt(id, config);
             }
         }
+    }
+
+    /// Returns the Services that gain their first Secret or lose their last.
+    fn update_secret_recipients(
+        &mut self,
+        before: &ConfigSet,
+        changed: &BTreeSet<ResourceId>,
+    ) -> Vec<ResourceId> {
+        let older = self.secret_recipients.clone();
+        for id in changed.iter().filter(|id| id.kind == Kind::Settings) {
+            for (set, step) in [(before, Step::Remove), (&self.source, Step::Add)] {
+                let recipient = set.resource(id).and_then(|it| it.secret_recipient());
+                self.secret_recipients.count(recipient, step);
+            }
+        }
+        let toggled = self.secret_recipients.toggled_since(&older);
+        toggled.map(|name| confinement::id_of(&name)).collect()
+    }
+
+    /// Whether `resource` is a Service whose Secrets and keys these nodes do not get.
+    fn withholds(&self, resource: &Resource) -> bool {
+        !self.class.gets_all_secrets
+            && resource.is_confined(self.secret_recipients.contains(&resource.name()))
     }
 
     /// Returns whether the set changed.
@@ -214,18 +246,23 @@ impl Selection {
 
     /// Services are updated before Settings, whose Secrets go nowhere while the Service is unknown.
     fn is_needed(&self, resource: &Resource) -> bool {
-        // Only the store uses a KeyPolicy, and a 0.4 agent would report it as an error.
-        resource.kind() != Kind::KeyPolicy
-            && (resource.kind() != Kind::Settings || service_of(resource, &self.selected).is_some())
-            && self
-                .class
-                .is_selected_by(recipients(resource, &self.selected))
+        let is_usable = match resource.kind() {
+            // Only the store uses it.
+            Kind::KeyPolicy => false,
+            Kind::Settings => service_of(resource, &self.selected)
+                .is_some_and(|it| resource.secret_recipient().is_none() || !self.withholds(it)),
+            _ => true,
+        };
+        is_usable && (self.class).is_selected_by(recipients(resource, &self.selected))
     }
 
     fn select(&mut self, resource: &Resource) {
         if let Some(narrowed) = without_acme_dns(resource) {
             self.selected.insert(narrowed);
             return;
+        }
+        if self.withholds(resource) {
+            return self.selected.insert(resource.marked_as_confined());
         }
         let id = resource.id();
         let Spec::VirtualHost(host) = &resource.spec else {

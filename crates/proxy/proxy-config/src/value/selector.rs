@@ -10,8 +10,10 @@ use std::net::IpAddr;
 use model::NodeName;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
-use serde::de::{Error, MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::de::{Error, MapAccess, SeqAccess, Unexpected, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+const ALL: &str = "all";
 
 /// The node that a config is compiled for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,10 +25,10 @@ pub struct TargetNode {
     /// The address that `bind: ":port"` uses.
     pub proxy_ip: IpAddr,
 }
-/// The nodes on which a resource applies: `[n1, n2]` by name, or `{ zone: b }` by labels, all of
-/// which a node must have.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(untagged)]
+
+/// The nodes on which a resource applies: `[n1, n2]` by name, `{ zone: b }` by labels, all of which a
+/// node must have, or `all`.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeSelector {
     /// The nodes with these names.
     Names(BTreeSet<NodeName>),
@@ -35,6 +37,14 @@ pub enum NodeSelector {
 }
 
 impl NodeSelector {
+    /// `all`, which requires no label.
+    pub const ALL: Self = Self::Labels(BTreeMap::new());
+
+    /// Whether it is [`Self::ALL`].
+    pub fn is_all(&self) -> bool {
+        *self == Self::ALL
+    }
+
     /// Whether this node is selected.
     pub fn selects(&self, target: &TargetNode) -> bool {
         self.matches(&target.node, &target.labels)
@@ -77,37 +87,53 @@ pub fn may_overlap(a: Option<&NodeSelector>, b: Option<&NodeSelector>) -> bool {
     }
 }
 
+impl Serialize for NodeSelector {
+    fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
+        match self {
+            _ if self.is_all() => ALL.serialize(output),
+            Self::Names(names) => names.serialize(output),
+            Self::Labels(labels) => labels.serialize(output),
+        }
+    }
+}
+
 impl<'de> Deserialize<'de> for NodeSelector {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        struct ShortOrLong;
+        const EMPTY: &str = "the selector is empty; write `all` to select all nodes";
+        struct AnyForm;
 
-        impl<'de> Visitor<'de> for ShortOrLong {
+        impl<'de> Visitor<'de> for AnyForm {
             type Value = NodeSelector;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a list of node names or a map of labels")
+                f.write_str("a list of node names, a map of labels or `all`")
+            }
+
+            fn visit_str<E: Error>(self, text: &str) -> Result<NodeSelector, E> {
+                match text {
+                    ALL => Ok(NodeSelector::ALL),
+                    _ => Err(E::invalid_type(Unexpected::Str(text), &self)),
+                }
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, input: A) -> Result<NodeSelector, A::Error> {
-                BTreeSet::deserialize(SeqAccessDeserializer::new(input)).map(NodeSelector::Names)
+                let names = BTreeSet::deserialize(SeqAccessDeserializer::new(input))?;
+                if names.is_empty() {
+                    return Err(A::Error::custom(EMPTY));
+                }
+                Ok(NodeSelector::Names(names))
             }
 
             fn visit_map<A: MapAccess<'de>>(self, input: A) -> Result<NodeSelector, A::Error> {
-                BTreeMap::deserialize(MapAccessDeserializer::new(input)).map(NodeSelector::Labels)
+                let labels = BTreeMap::deserialize(MapAccessDeserializer::new(input))?;
+                if labels.is_empty() {
+                    return Err(A::Error::custom(EMPTY));
+                }
+                Ok(NodeSelector::Labels(labels))
             }
         }
 
-        let selector = input.deserialize_any(ShortOrLong)?;
-        let is_empty = match &selector {
-            Self::Names(names) => names.is_empty(),
-            Self::Labels(labels) => labels.is_empty(),
-        };
-        if is_empty {
-            return Err(D::Error::custom(
-                "the selector is empty; remove it to select all nodes",
-            ));
-        }
-        Ok(selector)
+        input.deserialize_any(AnyForm)
     }
 }
 
@@ -118,10 +144,11 @@ impl JsonSchema for NodeSelector {
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
-            "description": "A list of node names, or a map of labels that a node must all have.",
+            "description": "A list of node names, a map of labels that a node must all have, or `all`.",
             "oneOf": [
                 { "type": "array", "items": { "type": "string" }, "minItems": 1 },
                 { "type": "object", "additionalProperties": { "type": "string" }, "minProperties": 1 },
+                { "type": "string", "const": ALL, "x-since": "0.7" },
             ],
         })
     }

@@ -1,6 +1,7 @@
 //! The access that a change opens. Each case replaces one text in a config.
 
 mod cost;
+mod fallback;
 mod imported;
 mod properties;
 

@@ -232,3 +232,40 @@ proptest! {
         prop_assert_eq!(&proxy_config::parse_put(&resource.key(), resource.to_yaml().as_bytes()).unwrap(), &resource);
     }
 }
+
+#[test]
+fn an_agent_gets_the_secrets_of_a_service_without_nodes_only_before_the_migration() {
+    let (agent, mut config) = (node("a1", &[]), set(BASE));
+    let mut selection = Selection::new(SelectorTerms::default().class_of(&agent));
+    let plain = settings("env: {A: 1}");
+    let with_secret = config.of_kind(Kind::Settings).next().unwrap().to_yaml();
+    for (change, is_withheld, secrets) in [
+        ("{kind: Service, name: api}", true, 0),
+        (&plain, false, 0),
+        ("{kind: Service, name: api, keys: true}", true, 0),
+        ("{kind: Service, name: api}", false, 0),
+        (&with_secret, true, 0),
+        ("{kind: Service, name: api, nodes: all}", false, 1),
+        ("{kind: Service, name: api}", true, 0),
+    ] {
+        config = with(&config, change);
+        selection.advance(&config);
+        let selected = selection.resources();
+        validate_config(selected).unwrap();
+        assert_eq!(selected.of_kind(Kind::Secret).count(), secrets, "{change}");
+        let services = compiled(selected).config.services.clone();
+        assert_eq!(
+            services.get(&named("api")).unwrap().is_withheld,
+            is_withheld
+        );
+    }
+
+    let mut unmigrated = SelectorTerms::default();
+    unmigrated.agents_get_all_secrets = true;
+    let migrated = proxy_config::migration::keep_services_on_agents(&config);
+    for (terms, config) in [(unmigrated, config), (SelectorTerms::default(), migrated)] {
+        let mut selection = Selection::new(terms.class_of(&agent));
+        selection.advance(&config);
+        assert_eq!(selection.resources().of_kind(Kind::Secret).count(), 1);
+    }
+}

@@ -312,12 +312,11 @@ impl<'a> Comparison<'a> {
                 gaps.push(gap);
             }
         }
+        if gaps.iter().any(|it| !it.is_grant) {
+            findings.routes.insert(new.opened_from(old));
+        }
         for mut gap in gaps {
-            match &self.labels[1..] {
-                [] => {}
-                [other] => gap.text += &format!(", also on {other}"),
-                others => gap.text += &format!(", also on {} other domains", others.len()),
-            }
+            gap.text += &other_domains(&self.labels[1..]);
             let bounds = (memo.bounds.entry(key)).or_insert_with(|| bounds(old, new, &self.labels));
             let extent = format!("{bounds} {}", self.extent(new, example));
             findings.add(
@@ -470,6 +469,14 @@ fn bounds<'a>(old: Option<Way<'a>>, new: Way<'a>, labels: &[String]) -> String {
         digest.update(format!("{rule}\n"));
     }
     format!("{:x}", digest.finalize())
+}
+
+fn other_domains(labels: &[String]) -> String {
+    match labels {
+        [] => String::new(),
+        [other] => format!(", also on {other}"),
+        others => format!(", also on {} other domains", others.len()),
+    }
 }
 
 fn common_length<I: Iterator<Item: PartialEq>>(a: I, b: I) -> usize {

@@ -1,6 +1,6 @@
 //! Collects the openings, gives each its id, and limits the work.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mesh_report::impact::AccessRow;
 use proxy_config::{ConfigSet, Kind, ResourceId};
@@ -11,6 +11,8 @@ use sha2::{Digest, Sha256};
 pub const STEPS_MAX: usize = 500_000;
 /// Checking this many conditions counts as one step.
 pub(super) const CONDITIONS_PER_STEP: usize = 32;
+/// The topic of the row for what was not examined.
+pub(super) const UNEXAMINED: &str = "unexamined";
 const ID_SUBJECT_BYTES_MAX: usize = 40;
 
 /// Access that a change opens.
@@ -40,6 +42,17 @@ impl From<Opening> for AccessRow {
             grant: opening.is_grant,
         }
     }
+}
+
+/// A route that loses a protection.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct OpenedRoute {
+    pub(super) site: ResourceId,
+    pub(super) index: usize,
+    /// The site and the route that took the opened requests before.
+    pub(super) former: Option<(ResourceId, usize)>,
+    /// Whether the former route's conditions describe those requests better than this one's.
+    pub(super) is_former_narrower: bool,
 }
 
 /// An opening without its subject.
@@ -78,6 +91,7 @@ pub(super) fn added<'a, T: PartialEq>(old: &'a [T], new: &'a [T]) -> impl Iterat
 #[derive(Default)]
 pub(super) struct Findings {
     rows: BTreeMap<(String, Gap, ResourceId), Sha256>,
+    pub(super) routes: BTreeSet<OpenedRoute>,
     steps: usize,
 }
 
@@ -113,7 +127,7 @@ impl Findings {
     ) -> Vec<Opening> {
         if let Some(first) = changed.first().filter(|_| self.steps > STEPS_MAX) {
             let text = "is too large, so the rest was not examined; apply it in parts";
-            let gap = Gap::lost("unexamined", text).granted_if(!was_protected());
+            let gap = Gap::lost(UNEXAMINED, text).granted_if(!was_protected());
             for id in changed
                 .iter()
                 .filter(|it| !matches!(it.kind, Kind::Secret | Kind::Settings))

@@ -8,7 +8,7 @@ use proxy_config::{Conditions, PathCondition};
 
 use super::examples::Example;
 use super::filters::{Guard, chain_gaps, header_gaps};
-use super::findings::Gap;
+use super::findings::{Gap, OpenedRoute};
 use super::sites::{Entrance, Routes, Site, Sites, directory, overlaps};
 use super::transport::{is_encrypted, is_loopback, needs_certificate};
 
@@ -98,6 +98,23 @@ impl<'a> Place<'a> {
 impl<'a> Way<'a> {
     pub(super) fn conditions(self) -> &'a Conditions {
         &self.place.routes().table.conditions()[self.index]
+    }
+
+    /// This way, which loses a protection for requests that took `old` before.
+    pub(super) fn opened_from(self, old: Option<Self>) -> OpenedRoute {
+        let rank = |way: Self| {
+            let conditions = way.conditions();
+            (
+                path_text(&conditions.path).len(),
+                !conditions.is_path_only(),
+            )
+        };
+        OpenedRoute {
+            site: self.place.site.resource.id(),
+            index: self.index,
+            former: old.map(|it| (it.place.site.resource.id(), it.index)),
+            is_former_narrower: old.is_some_and(|old| rank(old) > rank(self)),
+        }
     }
 
     pub(super) fn upstreams(self) -> &'a [String] {

@@ -143,7 +143,8 @@ impl NodeSet {
     }
 
     fn is_covered_by(&self, selector: Option<&NodeSelector>) -> bool {
-        selector.is_none() || self.all.iter().any(|it| covers(selector, Some(it)))
+        selector.is_none_or(NodeSelector::is_all)
+            || self.all.iter().any(|it| covers(selector, Some(it)))
     }
 }
 

@@ -11,19 +11,20 @@ kind: Listener
 name: http
 bind: ":80"
 protocol: http
+redirect_to_https: 443
 ---
+# The shop's former name.
 kind: VirtualHost
 name: redirect
 listeners: [http]
-domains: [shop.internal]
+domains: [store.internal]
 filters:
   - authorize: { deny: [{ path_prefix: /admin }] }
 error_pages: [{ statuses: [403], file: { root: $SITE, path: /403.html } }]
-routes: [{ redirect: { scheme: https } }]
+routes: [{ redirect: { scheme: https, host: shop.internal } }]
 ---
 kind: VirtualHost
 name: shop
-listeners: [https]
 domains: [shop.internal]
 headers:
   # Each roll-out raises the number.

@@ -6,6 +6,8 @@ connect_timeout: 2s
 ---
 kind: Service
 name: api
+# The agent runs it too, and needs its Secrets.
+nodes: all
 protocol: http2
 probe: { http: /healthz, timeout: 5s }
 connect_timeout: 2s
@@ -21,6 +23,7 @@ probe: { steps: [{ send: "PING\r\n", expect: +PONG }], timeout: 5s }
 ---
 kind: Service
 name: worker
+nodes: all
 keys: true
 ---
 # No node uses it. Its endpoints make the mesh large, so the agent holds only a sample of them.

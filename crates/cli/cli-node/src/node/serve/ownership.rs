@@ -11,7 +11,7 @@ use cli_base::output::Output;
 use control_api::change::RolloutState::{AwaitingConfirmation, Paused, Running};
 use control_api::{change, v1};
 use model::CONFIG_PREFIX;
-use node_config::serve::{OWNER, plain_text_warning};
+use proxy_config::migration::SERVE_OWNER as OWNER;
 use proxy_config::{DEFAULT_NAMESPACE, Kind, Resource, parse_value};
 use sha2::{Digest as _, Sha256};
 use store_api::etcdserverpb::RangeRequest;
@@ -96,26 +96,8 @@ pub(super) async fn apply(
     output: &mut Output<'_>,
 ) -> Result<u64, CommandError> {
     let stored = Stored::read(session).await?;
-    let mut variant = Variant::LATEST;
-    let change = plan(site, variant, stored.resources.clone(), output)?;
-    let result = stored.submit(session, change).await;
-    if site.redirect().is_none() {
-        return result;
-    }
-    for resource in stored.resources.values().flatten() {
-        if let Some(warning) = plain_text_warning(resource) {
-            output.note(&format!("warning: {}: {warning}", resource.id()));
-        }
-    }
-    if result.is_ok() {
-        return result;
-    }
-    // A virtual host of the user may have `*` on port 80 already.
-    variant.redirects_all = false;
-    let change = plan(site, variant, stored.resources.clone(), output)?;
-    let revision = stored.submit(session, change).await?;
-    output.note("warning: only --domain is redirected, since `*` on port 80 was refused");
-    Ok(revision)
+    let change = plan(site, stored.resources.clone(), output)?;
+    stored.submit(session, change).await
 }
 
 fn empty_change() -> change::ApplyRequest {
@@ -139,21 +121,27 @@ fn document(resource: &Resource) -> v1::Document {
 
 fn plan(
     site: &Site,
-    variant: Variant,
     mut stored: BTreeMap<String, Option<Resource>>,
     output: &mut Output<'_>,
 ) -> Result<change::ApplyRequest, CommandError> {
     let mut request = empty_change();
     // What any run with these arguments has written.
     let originals = [
-        site.resources(Variant::LATEST)?,
+        site.resources(Variant::Latest)?,
+        site.resources(Variant::V0_6)?,
         site.resources(Variant::V0_4)?,
     ]
     .concat();
     let is_edit = |old: &Resource| originals.iter().any(|it| is_edit_of(old, it));
-    for resource in &site.resources(variant)? {
+    for resource in &site.resources(Variant::Latest)? {
         match stored.remove(&resource.key()) {
-            Some(Some(old)) if old.spec == resource.spec => continue,
+            // A user who has changed `nodes` has decided where the site is served.
+            Some(Some(old))
+                if old.spec == resource.spec
+                    && (old.nodes() == resource.nodes() || !is_unedited(&old)) =>
+            {
+                continue;
+            }
             // An edited Listener could be open to more clients than --listen states.
             Some(Some(old)) if old.kind() != Kind::Listener && is_edit(&old) => {
                 output.note(&format!("warning: keeping {}, which was edited", old.id()));

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::path::PathBuf;
 
 use cli_base::error::CommandError;
-use model::Host;
+use model::{Host, NodeName};
 use proxy_config::{Bind, HttpUrl, Resource, parse_documents};
 
 use super::target::{Target, absolute};
@@ -35,36 +35,27 @@ pub(super) struct SiteFlags {
     acme_ca: Option<PathBuf>,
 }
 
-/// The ways in which the resources for the same flags can differ.
-#[derive(Clone, Copy)]
-pub(super) struct Variant {
-    /// The route lists the upgrades that it allows.
-    pub(super) lists_upgrades: bool,
-    /// Port 80 redirects every host, and so also the sites that the user adds.
-    pub(super) redirects_all: bool,
-}
-
-impl Variant {
-    pub(super) const LATEST: Self = Self {
-        lists_upgrades: false,
-        redirects_all: true,
-    };
-    /// What Skein 0.4 wrote.
-    pub(super) const V0_4: Self = Self {
-        lists_upgrades: true,
-        redirects_all: false,
-    };
+/// The release whose resources are wanted. Those of earlier ones identify what a user has edited.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Variant {
+    /// Its route lists the upgrades that it allows.
+    V0_4,
+    /// Its site is served by every node.
+    V0_6,
+    Latest,
 }
 
 /// A site whose resources are valid.
 pub(super) struct Site {
     pub(super) target: Target,
     pub(super) listen: Bind,
+    /// The node that serves the site, if its name is known.
+    pub(super) node: Option<NodeName>,
     flags: SiteFlags,
 }
 
 impl Site {
-    pub(super) fn new(mut flags: SiteFlags) -> Result<Self, CommandError> {
+    pub(super) fn new(mut flags: SiteFlags, node: Option<NodeName>) -> Result<Self, CommandError> {
         flags.domain.sort_unstable();
         flags.domain.dedup();
         let port = if flags.domain.is_empty() {
@@ -75,6 +66,7 @@ impl Site {
         let site = Self {
             target: Target::parse(&flags.target).map_err(CommandError::usage)?,
             listen: flags.listen.unwrap_or(Bind { ip: None, port }),
+            node,
             flags,
         };
         if site.redirect() == Some(site.listen) {
@@ -82,7 +74,7 @@ impl Site {
                 "with --domain, port 80 redirects to HTTPS; give --listen another port",
             ));
         }
-        site.resources(Variant::LATEST)?;
+        site.resources(Variant::Latest)?;
         Ok(site)
     }
 
@@ -119,7 +111,7 @@ impl Site {
     pub(super) fn yaml(&self, variant: Variant) -> String {
         let mut documents = vec![
             listener("serve", self.listen) + &self.tls(),
-            virtual_host("serve", self.domains(), &self.route(variant)),
+            self.virtual_host(variant),
         ];
         if let Target::Https(address) = &self.target {
             let address = quoted(address);
@@ -128,21 +120,30 @@ impl Site {
             ));
         }
         if let Some(bind) = self.redirect() {
-            let route = match self.listen.port {
-                HTTPS_PORT => "redirect: { scheme: https, code: 308 }".to_owned(),
-                port => format!("redirect: {{ scheme: https, port: {port}, code: 308 }}"),
-            };
-            documents.push(listener("serve-redirect", bind));
-            let domains = if variant.redirects_all {
-                &[]
-            } else {
-                self.domains()
-            };
-            documents.push(virtual_host("serve-redirect", domains, &route));
+            let redirect = format!("redirect_to_https: {}\n", self.listen.port);
+            documents.push(listener("serve-redirect", bind) + &redirect);
         }
         let root = self.target.directory().map(|root| quoted(root.display()));
         let comment = root.map(|root| format!("# Each node needs --files-root {root}.\n"));
         comment.unwrap_or_default() + &documents.join("---\n")
+    }
+
+    fn virtual_host(&self, variant: Variant) -> String {
+        let domains = match self.domains() {
+            [] => quoted("*"),
+            domains => domains.join(", "),
+        };
+        // On a machine that joins later, the same loopback port belongs to another application.
+        let nodes = match &self.node {
+            _ if variant != Variant::Latest || !self.target.is_loopback() => String::new(),
+            Some(node) => format!("nodes: [{}]\n", quoted(node)),
+            None => "# Add `nodes: [NAME]` unless every node runs the application.\n".to_owned(),
+        };
+        format!(
+            "kind: VirtualHost\nname: serve\n{nodes}listeners: [serve]\ndomains: [{domains}]\n\
+             routes:\n  - {}\n",
+            self.route(variant)
+        )
     }
 
     fn tls(&self) -> String {
@@ -171,22 +172,11 @@ impl Site {
                 format!("serve\n    rewrite: {{ host: {host}, response: {{}} }}")
             }
         };
-        match variant.lists_upgrades {
-            true => format!("to: {to}\n    upgrades: [websocket]"),
-            false => format!("to: {to}"),
+        match variant {
+            Variant::V0_4 => format!("to: {to}\n    upgrades: [websocket]"),
+            Variant::V0_6 | Variant::Latest => format!("to: {to}"),
         }
     }
-}
-
-fn virtual_host(name: &str, domains: &[String], route: &str) -> String {
-    let domains = match domains {
-        [] => quoted("*"),
-        domains => domains.join(", "),
-    };
-    format!(
-        "kind: VirtualHost\nname: {name}\nlisteners: [{name}]\ndomains: [{domains}]\n\
-         routes:\n  - {route}\n"
-    )
 }
 
 fn listener(name: &str, bind: Bind) -> String {

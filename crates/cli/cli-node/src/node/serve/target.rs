@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use model::HostPort;
+use model::{Host, HostPort};
 use proxy_config::HttpUrl;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -43,6 +43,17 @@ impl Target {
         match self {
             Self::Directory(path) => Some(path),
             Self::Http(_) | Self::Https(_) => None,
+        }
+    }
+
+    /// Whether it is an address that each machine has for itself.
+    pub(super) fn is_loopback(&self) -> bool {
+        let (Self::Http(address) | Self::Https(address)) = self else {
+            return false;
+        };
+        match address.host() {
+            Host::Ip(ip) => ip.to_canonical().is_loopback() || ip.is_unspecified(),
+            Host::Name(name) => name.rsplit('.').next() == Some("localhost"),
         }
     }
 

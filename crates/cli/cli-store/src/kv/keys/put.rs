@@ -8,6 +8,7 @@ use cli_base::client::options::duration;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Output, Report, escape};
+use cli_config::raw_write::ConfigGuard;
 use serde::Serialize;
 use store_api::etcdserverpb::{LeaseGrantRequest, PutRequest, TxnRequest};
 use store_client::{Client, ClientError};
@@ -44,6 +45,8 @@ pub struct Put {
     /// Delete the key after this time, unless it is written again
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     ttl: Option<i64>,
+    #[command(flatten)]
+    guard: ConfigGuard,
 }
 
 fn seconds(text: &str) -> Result<i64, String> {
@@ -60,6 +63,10 @@ impl MeshCommand for Put {
             b"-" => value_from(io::stdin().lock())?,
             value => value.to_vec(),
         };
+        (self
+            .guard
+            .check_put(self.key.as_bytes(), &value, session, output))
+        .await?;
         let store = session.store();
         let lease = match self.ttl {
             Some(ttl) => Some(Lease::grant(store, ttl, output).await?),

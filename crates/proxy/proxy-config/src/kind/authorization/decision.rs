@@ -144,6 +144,13 @@ impl Policy {
         own.iter().chain(shared).map(|it| &**it)
     }
 
+    /// Whether a policy that is not in a dry run decides who may call `service`.
+    pub fn restricts(&self, service: &ResourceName) -> bool {
+        (self.default.default == DefaultAction::Deny && !self.default.dry_run)
+            || self.authorizations(service).any(|it| !it.dry_run)
+            || self.segments_of(service).any(|it| !it.dry_run)
+    }
+
     /// The Segments that `service` is a member of, on at least the nodes in their `networks`.
     pub fn segments_of<'a>(
         &'a self,

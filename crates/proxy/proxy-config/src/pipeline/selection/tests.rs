@@ -84,7 +84,7 @@ proptest! {
         steps in prop::collection::vec(prop::array::uniform4(0..SELECTORS.len()), 1..6),
     ) {
         let node = node("a1", &[("tier", "edge")]);
-        let class = NodeClass { name: Some(node.node.clone()), labels: node.labels.clone() };
+        let class = NodeClass { name: Some(node.node.clone()), labels: node.labels.clone(), gets_all_secrets: true };
         let mut selection = Selection::new(class);
         for choices in steps {
             let config = config(choices);

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
 use proxy_config::{ConfigSet, RequestView, TextHeaders};
-use proxy_inspect::access::opened;
+use proxy_inspect::access::{closed_fallback, opened};
 
 use crate::{BASE, compiled, set, with};
 
@@ -47,7 +47,7 @@ fn config(routes: &[String], is_protected: bool) -> ConfigSet {
     with(&set(BASE), &host)
 }
 
-/// For every kind of request that the conditions distinguish, whether it needs a token.
+/// For every kind of request that the conditions distinguish, whether it needs a token or is closed.
 fn protected(set: &ConfigSet) -> Vec<bool> {
     let config = compiled(set).config;
     let router = config.listeners.values().next().unwrap().router().unwrap();
@@ -65,7 +65,7 @@ fn protected(set: &ConfigSet) -> Vec<bool> {
                 client: has(8).then(|| "10.1.1.1".parse().unwrap()),
             };
             let route = router.route(&[], &request).unwrap().route;
-            all.push(route.filters.chain(&[]).next().is_some());
+            all.push(route.filters.chain(&[]).next().is_some() || route.action.split().is_none());
         }
     }
     all
@@ -93,5 +93,11 @@ proptest! {
         let is_opened = pairs.any(|(was, is)| was && !is);
         let rows = opened(&before, &after);
         prop_assert_eq!(rows.iter().any(|it| !it.is_grant), is_opened, "{:?}", rows);
+
+        // In place of a quarantined `before`, `after` opens nothing, and closes nothing needlessly.
+        let closed = closed_fallback(&after, &before);
+        let mut pairs = protected(&before).into_iter().zip(protected(&closed));
+        prop_assert!(pairs.all(|(was, is)| is || !was));
+        prop_assert_eq!(closed.changed_since(&after).count(), usize::from(is_opened));
     }
 }

@@ -138,7 +138,7 @@ impl Spelling<'_> {
 }
 
 fn denies(route: &Route) -> bool {
-    matches!(route.action.status(), Some(401 | 403 | 404))
+    matches!(route.action.status(), Some(401 | 403 | 404 | 503))
 }
 
 fn checks_access(filter: &FilterConfig) -> bool {
