@@ -261,7 +261,7 @@ class Upgrade:
         self.prices.finish()
         runs = [*self.instances, *self.callers, self.worker]
         confirm(all(it.poll() is None for it in runs), "no `skein run` has ended")
-        check_equal("the starts of the worker", self.worker.log().count("hush"), 1)
+        check_equal("the starts of the worker", self.worker.output().count("hush"), 1)
 
 
 def main() -> None:

@@ -9,7 +9,7 @@ use tempfile::NamedTempFile;
 
 use crate::harness::{Node, SecureMesh, Traffic, until};
 
-const CONFIG: &str = "{kind: Service, name: api}
+const CONFIG: &str = "{kind: Service, name: api, nodes: all}
 ---
 {kind: Listener, name: web, bind: ':8080', protocol: http}
 ---

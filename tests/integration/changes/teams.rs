@@ -260,6 +260,29 @@ fn a_team_uses_nothing_outside_its_namespace_without_consent() {
 }
 
 #[test]
+fn a_login_on_a_shared_listener_is_not_skipped_by_accident() {
+    const LOGIN: &str = "filters: [authorize: {allow: [client_ips: [192.0.2.0/24]]}]";
+    let mesh = SecureMesh::start(1);
+    let blog = Team::add(&mesh, "blog");
+    mesh.apply(LISTENER);
+    let host = blog.host("own").replace(
+        "routes: [{",
+        &format!("{LOGIN}, routes: [{{skip_filters: [authorize], "),
+    );
+    blog.apply(&host, "").ok();
+    let closed = LISTENER.replace('}', &format!(", {LOGIN}}}"));
+    assert_reports(
+        mesh.try_apply(&closed, &[]),
+        3,
+        "skips a filter of Listener/web",
+    );
+    // A filter of another type is not skipped.
+    mesh.apply(&LISTENER.replace('}', ", filters: [compress: {}]}"));
+    blog.deploy("own", "--accept-impact").ok();
+    mesh.apply(&closed);
+}
+
+#[test]
 fn no_way_of_writing_opens_ipv6_or_drops_a_restriction_without_naming_it() {
     const KEY: &str = "/skein/config/default/Defaults/default";
     let mesh = Mesh::start(1);
@@ -287,7 +310,7 @@ fn no_way_of_writing_opens_ipv6_or_drops_a_restriction_without_naming_it() {
         &|| mesh.try_apply(partial, &["--accept-impact"]),
         &|| run("config delete defaults default --accept-impact"),
         &|| mesh.try_apply(LISTENER, &["--owner=git", "--prune", "--accept-impact"]),
-        &|| run(&format!("put {KEY} {{}}")),
+        &|| run(&format!("put {KEY} {{}} --accept-impact")),
     ];
     for remove in removals {
         mesh.try_apply(granted, &["--owner=git", "--accept-impact"])
@@ -314,7 +337,7 @@ fn no_way_of_writing_opens_ipv6_or_drops_a_restriction_without_naming_it() {
     mesh.apply_opening(lifted);
     mesh.apply(partial);
     assert!(!stored().contains("shop"));
-    run(&format!("del {KEY}")).ok();
+    run(&format!("del {KEY} --accept-impact")).ok();
 }
 
 #[test]

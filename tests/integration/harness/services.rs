@@ -85,7 +85,7 @@ impl Node {
     pub(crate) fn connect_as(&self, caller: &str, address: SocketAddr) -> Caller {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
         // The node attributes a socket to the command that holds it.
-        let mut command = self.run(&[caller]);
+        let mut command = self.run(&[caller, "--settings-env=*"]);
         command.stdout(OwnedFd::from(socket.try_clone().expect("a copy")));
         let run = Run::start(command);
         socket.connect(&address.into()).expect("the node accepts");

@@ -58,7 +58,7 @@ fn settled(agent: &Node) -> BTreeSet<String> {
 fn start() -> SecureMesh {
     let mut mesh = SecureMesh::for_services(SERVERS);
     mesh.add_agent(&[]);
-    mesh.apply("{kind: Service, name: shop, keys: true}");
+    mesh.apply("{kind: Service, name: shop, keys: true, nodes: all}");
     mesh
 }
 

@@ -334,3 +334,24 @@ fn a_loopback_site_stays_on_its_node_when_the_mesh_grows() {
     };
     assert!(printed(":3000").contains("nodes") && !printed("192.0.2.1:3000").contains("nodes"));
 }
+
+#[test]
+fn other_arguments_do_not_open_a_site_that_the_user_has_added() {
+    let project = Project::new();
+    let site = project.serve(".", 8080);
+    let private =
+        "{kind: VirtualHost, name: own, domains: [own.test], routes: [to: '127.0.0.1:1']}";
+    project.apply(private, "--wait");
+    stop(site);
+    let port = TcpListener::bind("0.0.0.0:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
+    let refusal = project
+        .run(&format!("serve . --listen :{port}"))
+        .exits(1)
+        .stderr;
+    assert!(refusal.contains("--accept-impact"), "{refusal}");
+    stop(project.serve(".", 8081));
+}

@@ -66,14 +66,15 @@ fn the_last_service_cannot_be_deleted_while_its_routes_would_reach_the_edge() {
     let mesh = SecureMesh::for_services(1);
     let host = "{kind: Cluster, name: old, endpoints: ['127.0.0.1:9']}\n---
 {kind: VirtualHost, name: api, domains: [api.skein], routes: [{to: old}]}";
-    // Version 0.1 accepts such a host, so it needs no Service.
+    let refused = mesh.try_apply(host, &[]).exits(3);
+    assert!(refused.stderr.contains("add its Service first"));
+    mesh.apply("{kind: Service, name: api}");
     let applied = mesh.apply(host);
     assert!(
         applied
             .stdout
             .contains("no Authorization or Segment applies")
     );
-    mesh.apply("{kind: Service, name: api}");
 
     let refused = mesh.skein(&["config", "delete", "Service/api"]).exits(3);
     assert!(refused.stderr.contains("before the last Service"));

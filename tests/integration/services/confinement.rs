@@ -40,7 +40,8 @@ fn only_a_selected_agent_gets_the_secrets_and_keys_of_a_service() {
         assert_eq!(password_on(agent).ok().stdout, "hush\n");
         until("the agent has saved the Secret", || has_secret(agent));
         // No instance runs there, so nothing is refused.
-        mesh.apply(&service(""));
+        let applied = mesh.apply(&service("")).stdout;
+        assert!(applied.contains("agents can no longer run"), "{applied}");
         password_on(agent).exits(3);
     }
 
@@ -74,7 +75,7 @@ fn a_write_that_would_take_them_from_a_running_instance_is_refused() {
 
     // A worker has no port, and so no registration.
     mesh.apply(&[SETTINGS, &service("nodes: all")].join("\n---\n"));
-    let _worker = Run::start(agent.run(&["pay", "--follow-settings"]));
+    let _worker = Run::start(agent.run(&["pay"]));
     until("the change is refused for the worker", || {
         mesh.try_apply(&service(""), &["--dry-run"]).code == 3
     });

@@ -75,7 +75,7 @@ fn link_release(directory: &Path, name: &str) {
 
 fn settings(mode: &str) -> String {
     format!(
-        "[{{kind: Service, name: jobs}}, {{kind: Settings, name: jobs, min_healthy_time: 1s, env: {{MODE: {mode}}}}}]"
+        "[{{kind: Service, name: jobs, nodes: all}}, {{kind: Settings, name: jobs, min_healthy_time: 1s, env: {{MODE: {mode}}}}}]"
     )
 }
 

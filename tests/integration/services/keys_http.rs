@@ -13,7 +13,7 @@ use crate::harness::{
     Caller, Connection, Node, Response, SecureMesh, WAIT_TIMEOUT, real_timeouts, until, until_some,
 };
 
-const SERVICE: &str = "{kind: Service, name: shop, keys: true}";
+const SERVICE: &str = "{kind: Service, name: shop, keys: true, nodes: all}";
 const PREFIX: &str = "/skein/keys/default/shop";
 
 /// A connection of the service `shop` to its node.

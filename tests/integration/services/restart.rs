@@ -37,7 +37,8 @@ fn a_team_restarts_its_workers_and_learns_of_forced_kills() {
     );
     skein("restart absent").exits(4);
     let _workers = [0, agent].map(|node| {
-        let mut run = mesh.nodes[node].run(&["shop/jobs", "--follow-settings"]);
+        let mut run =
+            mesh.nodes[node].run(&["shop/jobs", "--follow-settings", "--settings-env=MODE"]);
         run.args(["--stop-timeout", "200ms", "--", "sh", "-c", WORKER])
             .arg(starts.path());
         Lines::spawn(run.env("SKEIN_PARENT_PID", std::process::id().to_string()))

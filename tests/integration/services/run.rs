@@ -284,3 +284,18 @@ fn a_new_command_that_other_machines_can_reach_past_a_policy_is_stopped() {
     until("the node is back", || node.status().is_some());
     node.call_until("batch", "http://web.skein/", 200);
 }
+
+#[test]
+fn root_takes_no_settings_from_a_team_unless_it_says_which() {
+    let mesh = SecureMesh::for_services(1);
+    let config = "[{kind: Service, name: api}, {kind: Settings, name: api, env: {A: b}}]";
+    mesh.try_apply(config, &["--namespace=shop", "--wait"]).ok();
+    let run = |flags: &[&str]| {
+        let mut command = mesh.nodes[0].run(&[&["shop/api"], flags].concat());
+        CommandOutput::from(command.args(["--", "printenv", "A"]).output().unwrap())
+    };
+    assert_eq!(run(&["--settings-env=A"]).ok().stdout, "b\n");
+    let is_root = rustix::process::geteuid().is_root();
+    let plain = run(&[]).exits(if is_root { 3 } else { 0 });
+    assert_eq!(plain.stderr.contains("--user"), is_root);
+}

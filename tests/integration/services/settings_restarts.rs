@@ -11,7 +11,7 @@ use crate::harness::{CommandOutput, Lines, Node, SecureMesh, real_timeouts, unti
 
 const CONFIG: &str = "kind: Service\nname: web\n---\n\
     kind: Service\nname: api\nnodes: { tier: app }\nprobe: { http: /healthz, every: 200ms, timeout: 10s }\n---\n\
-    kind: Service\nname: private\nuser: 1\n---\n\
+    kind: Service\nname: private\nnodes: all\nuser: 1\n---\n\
     kind: Secret\nname: db\nvalues: { password: hunter2 }\n---\n\
     kind: Settings\nname: private\nenv: { PASSWORD: { secret: db, key: password } }\n";
 const URL: &str = "http://api.skein/";

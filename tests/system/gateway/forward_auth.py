@@ -108,7 +108,7 @@ def wait_for_port(port: int) -> None:
 
 def protect(node: Node, settings: str) -> None:
     host = "kind: VirtualHost\nname: app\ndomains: [app.example.com]\nroutes: [{to: app}]\n"
-    node.apply(f"{host}filters: [{{ext_authz: {settings}}}]", "--wait")
+    node.apply(f"{host}filters: [{{ext_authz: {settings}}}]", "--wait", "--accept-impact")
 
 
 def start_oauth2_proxy(box: Sandbox, node: Node) -> None:

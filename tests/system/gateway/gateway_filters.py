@@ -3,7 +3,7 @@
 # area: proxy
 # summary: ETags and redirects of nginx, Apache and MinIO; hashes from htpasswd and OpenSSL; PyJWT and jose; dns_family
 # needs: root ip unshare curl openssl node nginx=deb:nginx apache2=apt:apache2-bin htpasswd=apt:apache2-utils
-# needs: minio=conda:minio-server python:jwt=pip:PyJWT==2.* python:cryptography=pip:cryptography node:jose=npm:jose@5
+# needs: minio=conda:minio-server python:jwt=pip:PyJWT==2.* python:cryptography=pip:cryptography node:jose=npm:jose@6
 """Checks filters and rewrites against what real servers, tools and libraries produce, in a private network."""
 
 import base64
@@ -92,11 +92,11 @@ def start_upstreams(box: Sandbox) -> None:
 
 
 def apply(node: Node, kind: str, name: str, **fields: object) -> None:
-    node.apply(json.dumps({"kind": kind, "name": name, **fields}), "--wait")
+    node.apply(json.dumps({"kind": kind, "name": name, **fields}), "--wait", "--accept-impact")
 
 
 def set_route(node: Node, **route: object) -> None:
-    apply(node, "VirtualHost", "shop", domains=["*"], routes=[route])
+    apply(node, "VirtualHost", "shop", listeners=["http", "https"], domains=["*"], routes=[route])
 
 
 def send(headers: dict[str, str], method: str = "GET", body: str | None = None) -> Response:

@@ -13,6 +13,8 @@ tests=(
   # They give a file to another user or group.
   run::settings::directory::tests::a_group_can_read_even_a_directory_that_was_made_again
   store::render::a_file_follows_keys_and_endpoints_and_survives_errors
+  # It is refused only as root.
+  services::run::root_takes_no_settings_from_a_team_unless_it_says_which
   # It runs a command as another user.
   services::settings_restarts::instances_restart_one_at_a_time_through_crashes_and_outages
 )

@@ -150,7 +150,9 @@ def serve(bridge: Bridge) -> None:
     [join] = [it.strip() for it in reader.nodes["m1"].output().splitlines() if "skein join skein1_" in it]
     reader.follow(Command(it, Step(f"{join}\n")) for it in ("m2", "m3"))
     wait_until_synced(first, 3)
-    check_served(machines, "edited")
+    check_served(machines[:1], "edited")
+    for machine in machines[1:]:
+        check_equal(f"the local site on {machine.name}", request(f"http://{machine.address}:8080/").status, 404)
     check_served(machines, "blog", host="blog.example.com")
 
 

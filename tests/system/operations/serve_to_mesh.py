@@ -93,7 +93,9 @@ def add_a_site(machine: Machine, ca: Pebble) -> None:
     redirect = request(f"http://{machine.address}/a", host=host)
     check_equal("its redirect", (redirect.status, redirect.headers["location"]), (308, f"https://{host}/a"))
     site.stop()
-    serve_as_user(machine)
+    plain = machine.attempt(*AS_USER, "skein", "serve", "./public")
+    confirm("--accept-impact" in plain.stderr, "the added site does not lose its HTTPS by accident")
+    serve_as_user(machine, "--accept-impact")
     passed("the user can still start the site")
 
 

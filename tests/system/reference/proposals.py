@@ -16,15 +16,22 @@ listeners: [default/http]
 domains: [blog.internal]
 routes: [{ respond: { status: 200, body: %s } }]
 """
+FALSE_WILDCARD = """
+kind: VirtualHost
+name: draft
+listeners: [https]
+domains: [draft.internal]
+routes: [{ match: { path: /admin/* }, respond: { status: 403 } }, { to: { service: web } }]
+"""
 SHARED = "{kind: Cluster, name: shared, endpoints: ['%s:9000'], edge_namespaces: [%s]}"
 
 
 def check_accidents(deployment: Deployment) -> None:
-    """Each change omits something that the running mesh relies on."""
+    """Each change would remove something that the running mesh relies on, or expose what it should protect."""
     for resource, problem in (
         ("{kind: Defaults, route_timeout: 1m}", "--merge"),
         ("{kind: Service, name: api, protocol: http2}", "nodes: all"),
-        ("{kind: Listener, name: http, bind: ':80', protocol: http}", "plain text"),
+        (FALSE_WILDCARD, "is not a wildcard"),
     ):
         done = deployment.laptop.attempt("skein", "apply", "-f", "-", "--timeout=60s", stdin=resource)
         check(done.returncode != 0 and problem in done.stderr, f"{resource} was not refused: {done}")

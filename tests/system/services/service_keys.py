@@ -21,7 +21,9 @@ from harness.nodes import Node
 from harness.sandbox import Sandbox, sandbox
 
 CONFIG = """
-{ kind: Service, name: shop, keys: true }
+{ kind: Service, name: shop, keys: true, nodes: all }
+---
+{ kind: Service, name: vault, keys: true }
 ---
 { kind: Service, name: bank, keys: true, nodes: [m1] }
 ---
@@ -194,12 +196,13 @@ def check_outages(mesh: Mesh) -> None:
 
 
 def check_revocation(server: Node, agent: Node) -> None:
-    for service, reason in [("bank", "may not run"), ("plain", "keys: true"), ("gone", "no Service")]:
+    reasons = {"bank": "may not run", "vault": "selects it", "plain": "keys: true", "gone": "no Service"}
+    for service, reason in reasons.items():
         refused(agent.host, reason, *relayed(agent, server, service, "kv/range", key=encode(f"{BANK}a")))
     passed("the server refuses an agent the services that it may not run")
     request = {"key": encode(f"{SHOP}step")}
     for change in ("keys: false", "keys: true, nodes: [m1]", None):
-        server.apply(CONFIG, "--wait")
+        server.apply(CONFIG, "--wait", "--accept-impact")
         watchers = [
             agent.host.start("json", *shop(), *post("watch", create_request=request)),
             agent.host.start("relayed", *relayed(agent, server, "shop", "watch", create_request=request)),

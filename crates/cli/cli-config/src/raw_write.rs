@@ -47,7 +47,8 @@ impl ConfigGuard {
     /// The same for the delete of a range.
     pub async fn check_delete(
         &self,
-        (key, range_end): (&[u8], &[u8]),
+        key: &[u8],
+        range_end: &[u8],
         session: &Session,
         output: &mut Output<'_>,
     ) -> Result<(), CommandError> {

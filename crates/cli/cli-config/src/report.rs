@@ -129,7 +129,7 @@ impl ApplyReport {
         Some(acceptance::blocking(&impact, self.staged))
     }
 
-    /// The same for a write that is never staged by its client, and so not refused for its traffic.
+    /// The lost protections that the user has not accepted, if there are any.
     pub(crate) fn lost_protections(&self) -> Option<Impact> {
         let impact = acceptance::blocking(self.impact.as_ref()?, false);
         is_unaccepted(&impact).then_some(impact)

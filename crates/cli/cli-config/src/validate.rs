@@ -84,7 +84,7 @@ impl Validate {
         let validated = validate_config(&set)
             .map_err(|errors| loaded.locate(CommandError::invalid_lines(unlocated(errors))))?;
         let mut refused = validated.foreign_edge_routes_since(&Validated::default());
-        refused.extend(validated.plain_text_logins_since(&Validated::default()));
+        refused.extend(validated.exposures_since(&Validated::default()));
         refused.extend(edition_error(&set));
         let invalid = loaded.resources.iter();
         let invalid = invalid.filter_map(|resource| validate_secret(resource).err());

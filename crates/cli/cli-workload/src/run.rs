@@ -30,6 +30,7 @@ use std::rc::Rc;
 use clap::Parser;
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::Output;
+use proxy_config::DEFAULT_NAMESPACE;
 use proxy_config::compiled::SERVICE_DOMAIN;
 use service_local::ProcessTree;
 use service_local::protocol::Open;
@@ -49,6 +50,8 @@ use self::user::Account;
 
 const ROOT_WARNING: &str = "the command runs as root and takes Settings, whose writers may \
     thereby control this machine; pass --user, --settings-env or --no-settings";
+const ROOT_REFUSAL: &str = "the command runs as root, so the writers of its namespace could control \
+    this machine through Settings; pass --user, --settings-env or --no-settings";
 
 /// Runs a valid `skein run`, or a child of it, without building the parser of all other commands,
 /// whose memory would stay resident. Returns `None` for any other command line.
@@ -96,8 +99,10 @@ impl Run {
         let session = Session::new(node, open.clone(), identity);
         let output = Output::standard(self.output);
         let mut progress = Progress::new(session, open.service.clone(), output);
+        // The writers of `default` are administrators, but those of another namespace may be a team.
         let is_exposed = nix::unistd::geteuid().is_root() && self.settings_env.is_none();
-        progress.settings_warning = is_exposed.then_some(ROOT_WARNING);
+        let refuses_settings = is_exposed && open.namespace != DEFAULT_NAMESPACE;
+        progress.settings_warning = (is_exposed && !refuses_settings).then_some(ROOT_WARNING);
         let (accepted, first) = progress.start(self.start_timeout).await?;
 
         let mut variables = self.variables(&open, &accepted, &mut progress);
@@ -108,7 +113,8 @@ impl Run {
                 .as_ref()
                 .map(|it| ("SKEIN_SETTINGS_DIR", it.path().into())),
         );
-        let mut settings = Follower::new(self.target(directory), first, None);
+        let target = self.target(directory, refuses_settings.then_some(ROOT_REFUSAL));
+        let mut settings = Follower::new(target, first, None);
         if let Some(failure) = settings.failure().filter(|_| settings.machine.is_refused()) {
             settings.report(&mut progress.session);
             progress.session.close();
@@ -137,7 +143,7 @@ impl Run {
         status
     }
 
-    fn target(&self, directory: Option<Directory>) -> Target {
+    fn target(&self, directory: Option<Directory>, refusal: Option<&'static str>) -> Target {
         Target {
             subject: Subject {
                 is_instance: self.is_instance(),
@@ -146,6 +152,7 @@ impl Run {
                 has_check: self.check_command.is_some(),
             },
             directory: directory.map(|it| Rc::new(RefCell::new(it))),
+            refusal,
             allowed_variables: self.settings_env.clone(),
             is_one_off: !self.is_long_running(),
             stop_time: self.drain_timeout.saturating_add(self.stop_timeout),
@@ -189,9 +196,6 @@ impl Run {
                     progress.warn(&conflict);
                     let problem = format!("`skein run {namespace}/{service}`: {conflict}");
                     progress.session.set_problem(problem);
-                }
-                if open.instance.is_some() {
-                    progress.warn(environment::HOST_HEADER_WARNING);
                 }
                 let hosts = [environment::own_hosts(), keys_host].concat();
                 environment::variables(proxy, &hosts, current)

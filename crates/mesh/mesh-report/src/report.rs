@@ -168,6 +168,10 @@ pub struct Report {
     /// The node's instances that take settings, even if their Service has none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<InstanceSettings>,
+    /// The Services (`name` or `namespace/name`) of all commands that take settings, including one-off
+    /// commands. Selected with the settings.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub running_services: Vec<String>,
     /// The probes of the node's instances, which 0.3 does not report.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub probes: Vec<InstanceProbe>,

@@ -282,7 +282,7 @@ impl ConfigAdmission {
                 reject_any(&after.hosts_exposed_since(&before))?;
                 reject_any(&after.foreign_edge_routes_since(&before))?;
                 if request.restored.is_none() {
-                    reject_any(&after.plain_text_logins_since(&before))?;
+                    reject_any(&after.exposures_since(&before))?;
                     let configs = [before.resources(), after.resources()];
                     reject_any(&running_instances::check(image, configs))?;
                 }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use mesh_gossip::Identity;
 use node_base::options::services::SERVICE_PORT;
 use proxy_config::resource::{ListenerProtocol, ListenerSpec, Spec};
-use proxy_config::{Bind, Boundary, DEFAULT_NAMESPACE, Resource, Validated};
+use proxy_config::{Bind, Boundary, DEFAULT_NAMESPACE, Kind, Resource, Validated};
 use proxy_syntax::Diagnostic;
 use store_mvcc::{Caller, Image};
 
@@ -30,6 +30,9 @@ pub(crate) fn check(
     // A rollback restores a config that the nodes have run before.
     if !request.delivery.is_rollback() {
         errors.extend(changed.iter().filter_map(|it| own_port_error(it.0, nodes)));
+        if changed.iter().any(|it| it.0.kind() == Kind::Listener) {
+            errors.extend(newly_skipped_filters(image, before, after));
+        }
     }
     // An earlier version may predate a restriction or a revoked grant, but the running one does not.
     let is_abort = request.delivery == Delivery::Rollback
@@ -71,6 +74,22 @@ pub fn survey(image: &Image, config: &Validated, node_ips: BTreeSet<IpAddr>) -> 
     };
     let resources = config.resources().resources().filter(|it| is_of_team(it));
     resources.flat_map(|it| boundary.errors(it, None)).collect()
+}
+
+/// The routes of teams that skip a filter of their own, and would now skip a Listener's too.
+fn newly_skipped_filters(image: &Image, before: &Validated, after: &Validated) -> Vec<Diagnostic> {
+    let skipping = |config| {
+        let mut errors = survey(image, config, BTreeSet::new());
+        errors.retain(|it| it.path.ends_with(".skip_filters"));
+        errors
+    };
+    let mut errors = skipping(after);
+    if !errors.is_empty() {
+        let known = skipping(before).into_iter();
+        let known = BTreeSet::from_iter(known.map(|it| (it.resource, it.path)));
+        errors.retain(|it| !known.contains(&(it.resource.clone(), it.path.clone())));
+    }
+    errors
 }
 
 /// A node also refuses such a Listener itself, which covers the ports that it does not gossip.

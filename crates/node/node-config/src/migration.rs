@@ -82,7 +82,15 @@ pub fn is_pending(image: &Image) -> bool {
 
 /// Whether agents still get the Secrets and keys of Services without `nodes`, as they did up to 0.6.
 pub fn agents_get_all_secrets(image: &Image) -> bool {
-    image.config_revision().0 > 0 && records::get(image, CONFINEMENT).is_none()
+    agents_get_all_secrets_in(image, image.config_revision())
+}
+
+/// The same for a version that may be older than `image`.
+pub fn agents_get_all_secrets_in(image: &Image, version: ConfigRevision) -> bool {
+    match records::get(image, CONFINEMENT).and_then(|it| it.decode::<Confined>()) {
+        Some(confined) => confined.had_agents && version < confined.version,
+        None => image.config_revision().0 > 0,
+    }
 }
 
 pub(crate) fn has_older_edition(image: &Image) -> bool {
@@ -107,9 +115,9 @@ pub fn rollback_to(image: &Image, target: ConfigRevision) -> Result<Vec<Differen
         Some(defaults) => defaults.after.as_deref().and_then(edition_of_value),
         None => stored_edition(image),
     };
-    let confined = records::get(image, CONFINEMENT).and_then(|it| it.decode::<Confined>());
     // During a downgrade, `nodes: all` would be refused.
-    let had_agents = confined.is_some_and(|it| it.had_agents && target < it.version)
+    let had_agents = agents_get_all_secrets_in(image, target)
+        && !agents_get_all_secrets(image)
         && image.cluster_version() >= Version::CURRENT;
     if has_older_edition(image) || (named.unwrap_or(first) >= CURRENT && !had_agents) {
         return Ok(differences);
@@ -141,11 +149,7 @@ pub(crate) fn record_new_mesh(machine: &mut store_mvcc::Machine) {
 pub(crate) fn record(mut change: Change, image: &Image, delivery: Delivery) -> Change {
     let (first_edition, revision) = (first_edition(image), image.config_revision().0);
     if revision == 0 || (delivery == Delivery::Migration && agents_get_all_secrets(image)) {
-        let confined = Confined {
-            version: ConfigRevision(revision + 1),
-            had_agents: revision > 0 && has_agents(image),
-        };
-        change = change.put(CONFINEMENT, &confined, None);
+        change = confine(change, image, ConfigRevision(revision + 1));
     }
     if revision == 0 {
         return change.put(FIRST_EDITION, &CURRENT, None);
@@ -160,6 +164,15 @@ pub(crate) fn record(mut change: Change, image: &Image, delivery: Delivery) -> C
     };
     let change = change.put(FIRST_EDITION, &CURRENT, None);
     change.put(MIGRATION, &migrated, None)
+}
+
+/// Adds the record that confines Services from `version` on.
+pub(crate) fn confine(change: Change, image: &Image, version: ConfigRevision) -> Change {
+    let confined = Confined {
+        version,
+        had_agents: image.config_revision().0 > 0 && has_agents(image),
+    };
+    change.put(CONFINEMENT, &confined, None)
 }
 
 /// The edition whose defaults the stored config has.

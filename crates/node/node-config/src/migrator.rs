@@ -68,19 +68,13 @@ impl Migrator {
     }
 
     async fn commit(&self, image: Image) -> Result<(), Status> {
-        let planned = image.clone();
-        let (txn, request) = blocking::run(move || plan(&planned)).await?;
+        let (txn, request) = blocking::run(move || plan(&image)).await?;
         let (resources, deadline) = (txn.success.len(), LeaderDeadline::internal(&self.limits));
         let caller = Caller::Internal;
-        if resources == 0 && !migration::has_older_edition(&image) {
-            // The config stays as it is, so the history needs no version.
-            let records = migration::record(Change::new(), &image, Delivery::Migration);
-            let writer = self.server.writer();
-            let submitted = writer.submit(&caller, records.into_command(), deadline);
-            return submitted.await.map(drop);
-        }
         let committed = history::commit(&self.server, &caller, txn, &request, None, deadline);
-        if let Some(outcome) = committed.await? {
+        if let Some(outcome) = committed.await?
+            && request.delivery == Delivery::Migration
+        {
             let version = outcome.config_revision;
             tracing::info!(
                 %version,
@@ -103,8 +97,18 @@ pub(crate) fn may_commit(image: &Image, oldest: Option<Version>) -> bool {
 }
 
 pub(crate) fn plan(image: &Image) -> Result<(TxnOp, ChangeRequest), NotKept> {
+    let (changes, revision) = (migration::changes(image)?, image.config_revision());
+    if changes.is_empty() && !migration::has_older_edition(image) {
+        // The config stays as it is, so the history needs no version.
+        let request = ChangeRequest {
+            base: Some(revision),
+            ..ChangeRequest::default()
+        };
+        let record = migration::confine(Change::new(), image, revision);
+        return Ok((record.into_txn(), request));
+    }
     let txn = TxnOp {
-        success: history::operations(&migration::changes(image)?),
+        success: history::operations(&changes),
         ..TxnOp::default()
     };
     let request = ChangeRequest {
@@ -114,7 +118,7 @@ pub(crate) fn plan(image: &Image) -> Result<(TxnOp, ChangeRequest), NotKept> {
             edition => format!("Migrate from the defaults of edition {edition}"),
         },
         delivery: Delivery::Migration,
-        base: Some(image.config_revision()),
+        base: Some(revision),
         ..ChangeRequest::default()
     };
     Ok((txn, request))

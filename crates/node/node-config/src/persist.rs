@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use crate::plugins::cache::ModuleCache;
 use crate::safety::restrictions::Restrictions;
 use crate::safety::supervisor::ConfigSupervisor;
-use crate::source::LoadedConfig;
+use crate::source::{LoadedConfig, PreparedConfig};
 
 /// The delay before retrying a failed save.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -43,7 +43,7 @@ pub fn restore(
         revision: saved.revision,
         resources: &resources,
     };
-    // A config that already took the place of a quarantined one was saved as it was committed.
+    // The disk has a fallback without its closed routes, so they must be closed again.
     let is_held = restrictions.displaces(saved.mesh_id, saved.revision)
         || matches!(
             restrictions.hold(saved.mesh_id, saved.revision),
@@ -64,7 +64,7 @@ pub fn restore(
     });
     supervisor.resume(saved.mesh_id, config.revision);
     let hold = restrictions.hold(saved.mesh_id, config.revision);
-    let (compiled, fallback) = config.compile(target, None, quarantined);
+    let PreparedConfig { compiled, fallback } = config.compile(target, None, quarantined);
     ActiveConfig {
         canaries: hold.as_ref().map_or(Canaries::Unknown, |_| Canaries::NONE),
         hold,

@@ -47,6 +47,12 @@ pub struct LoadedConfig {
     pub linked: Option<Validated>,
 }
 
+/// A config that is ready for the proxy.
+pub struct PreparedConfig {
+    pub compiled: Compiled,
+    pub fallback: Option<Fallback>,
+}
+
 impl LoadedConfig {
     /// Compiles it for `target`, reusing what has not changed since `previous`. If it takes the place
     /// of a `quarantined` version, what only that version protects is closed. Blocks.
@@ -55,7 +61,7 @@ impl LoadedConfig {
         target: &TargetNode,
         previous: Option<&Compiled>,
         quarantined: Option<ConfigSet>,
-    ) -> (Compiled, Option<Fallback>) {
+    ) -> PreparedConfig {
         let Self {
             revision,
             resources,
@@ -73,6 +79,6 @@ impl LoadedConfig {
             resources,
             quarantined,
         });
-        (compiled, fallback)
+        PreparedConfig { compiled, fallback }
     }
 }

@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::{ConfigRevision, MeshId};
-use node_base::state::active_config::{ActiveConfig, Canaries, Fallback, ListenerStatus};
+use node_base::state::active_config::{ActiveConfig, Canaries, ListenerStatus};
 use node_base::state::hold::{Hold, RESOURCE};
 use node_base::state::phase::{Phase, PhaseHandle};
 use node_config::persist::{self, DisplacedConfig};
 use node_config::safety::digest::ContentDigest;
 use node_config::safety::restrictions::Restrictions;
 use node_config::safety::supervisor::ConfigSupervisor;
-use node_config::source::{ConfigSource, ConfigUpdate, LoadedConfig};
+use node_config::source::{ConfigSource, ConfigUpdate, LoadedConfig, PreparedConfig};
+use proxy_config::ConfigSet;
 use proxy_config::compiled::TargetNode;
-use proxy_config::{Compiled, ConfigSet};
 use proxy_dns::DnsDiscovery;
 use proxy_secrets::PrivateKeys;
 use proxy_server::{ListenerOutcome, ProxyServer};
@@ -211,7 +211,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Closes in `active` what only `quarantined` protects. The node may have died before it saved that.
+    /// Closes in `active` what only `quarantined` protects, in case that version never reached the disk.
     async fn close_for(
         &self,
         quarantined: &ConfigSet,
@@ -277,7 +277,10 @@ impl Reconciler {
                 self.record_probation(move |it| it.resume(mesh_id, revision))
                     .await;
                 self.activate(
-                    (it.compiled.clone(), it.fallback.clone()),
+                    PreparedConfig {
+                        compiled: it.compiled.clone(),
+                        fallback: it.fallback.clone(),
+                    },
                     mesh_id,
                     it.is_from_disk,
                     it.canaries.clone(),
@@ -335,20 +338,21 @@ impl Reconciler {
         config: LoadedConfig,
         quarantined: Option<ConfigSet>,
         previous: &Arc<ActiveConfig>,
-    ) -> Result<(Compiled, Option<Fallback>), JoinError> {
+    ) -> Result<PreparedConfig, JoinError> {
         let (target, previous) = (self.target.clone(), Arc::clone(previous));
         spawn_blocking(move || config.compile(&target, Some(&previous.compiled), quarantined)).await
     }
 
-    /// Swaps `compiled` into the proxy.
+    /// Swaps `config` into the proxy.
     async fn activate(
         &self,
-        (compiled, fallback): (Compiled, Option<Fallback>),
+        config: PreparedConfig,
         mesh_id: Option<MeshId>,
         is_from_disk: bool,
         canaries: Canaries,
         stamp: Option<u64>,
     ) {
+        let PreparedConfig { compiled, fallback } = config;
         let previous = self.active.borrow().clone();
         let revision = compiled.config.config_revision;
         for error in &compiled.rejected {

@@ -68,7 +68,7 @@ pub(crate) fn check(
     user: &LocalUser,
 ) -> Result<(), Refusal> {
     let service = check_peer(config, name, node)?;
-    if service.is_withheld {
+    if service.is_confined {
         return Err(Refusal::Confined {
             service: name.clone(),
             node: node.name.clone(),

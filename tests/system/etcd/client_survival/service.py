@@ -21,7 +21,7 @@ class Service:
     def start(self) -> None:
         server = self.store.servers[0]
         self.agent.start("join", server.token("agent")).wait_until_ready()
-        server.apply("{ kind: Service, name: app, keys: true }", "--wait")
+        server.apply("{ kind: Service, name: app, keys: true, nodes: all }", "--wait")
         self.followers = [start_follower(self.agent.host, language, "app") for language in PROGRAMS]
 
     def change_config(self) -> None:

@@ -22,7 +22,7 @@ from harness.traffic import Traffic
 from harness.upstreams import Upstream
 
 CONFIG = """
-{ kind: Service, name: web, keys: true }
+{ kind: Service, name: web, keys: true, nodes: all }
 ---
 { kind: Service, name: api, ports: [80, { name: admin, port: 9000 }], instance_wait: 60s }
 ---

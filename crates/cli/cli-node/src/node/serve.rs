@@ -25,7 +25,7 @@ use super::flags::Node;
 use super::launch::{self, Settings};
 use super::owner::act_as_site_owner;
 use super::standalone::{self, ServeRecord};
-use super::{own_session, preflight};
+use super::{host_name, own_session, preflight};
 
 /// Serve an application or a directory, with HTTPS if it has a domain
 #[derive(Debug, clap::Args)]
@@ -48,6 +48,9 @@ pub struct Serve {
     /// Further directories below which the sites that you add may serve files
     #[arg(long, value_name = "DIR,…", value_delimiter = ',', value_parser = target::directory)]
     files_root: Vec<PathBuf>,
+    /// Start even if the sites that you have added lose a protection, as with another --listen
+    #[arg(long)]
+    accept_impact: bool,
     /// Print the site's resources as YAML, and exit
     #[arg(long)]
     print: bool,
@@ -65,7 +68,10 @@ impl Serve {
     pub fn run(self) -> ExitCode {
         let mut output = Output::standard(Format::Text);
         if self.print {
-            let yaml = Site::new(self.site, self.name).map(|site| site.yaml(Variant::Latest));
+            let yaml = Site::new(self.site).and_then(|mut site| {
+                site.node = Some(self.name.map_or_else(host_name, Ok)?);
+                Ok(site.yaml(Variant::Latest))
+            });
             let printed = yaml.and_then(|yaml| output.raw(yaml.as_bytes()));
             return output.finish(printed);
         }
@@ -73,7 +79,7 @@ impl Serve {
     }
 
     fn prepare(self, output: &mut Output<'_>) -> Result<Settings, CommandError> {
-        let mut site = Site::new(self.site, None)?;
+        let mut site = Site::new(self.site)?;
         let confined = confined_node().map_err(|error| {
             CommandError::failed(format!("failed to open a port on loopback: {error}"))
         })?;
@@ -115,7 +121,11 @@ impl Serve {
         // The previous site may be open to more clients than this one.
         settings.options.config_gate = Some(ConfigGate::default());
         settings.log_level = tracing::Level::WARN;
-        settings.after_start = Some(Box::pin(publish(site, settings.options.clone())));
+        settings.after_start = Some(Box::pin(publish(
+            site,
+            settings.options.clone(),
+            self.accept_impact,
+        )));
         Ok(settings)
     }
 }
@@ -156,12 +166,19 @@ fn found(options: &NodeOptions) -> Result<(), CommandError> {
 }
 
 /// Applies the site to the running node, and prints each URL once it works.
-async fn publish(site: Site, node: NodeOptions) -> Result<(), CommandError> {
+async fn publish(site: Site, node: NodeOptions, accepts_impact: bool) -> Result<(), CommandError> {
     let mut output = Output::standard(Format::Text);
     let resources = site.resources(Variant::Latest)?;
     let session = Box::pin(own_session::open(&node)).await?;
     let mut record = ServeRecord::load(&node.data_dir)?.unwrap_or_else(ServeRecord::founding);
-    let revision = Box::pin(ownership::apply(&session, &site, &mut output)).await?;
+    own_session::retry(|| readiness::check_upgraded(&session)).await?;
+    let revision = Box::pin(ownership::apply(
+        &session,
+        &site,
+        accepts_impact,
+        &mut output,
+    ))
+    .await?;
     record.set_files_roots(&node.files_roots);
     record.save(&node.data_dir)?;
     if let Some(gate) = &node.config_gate {

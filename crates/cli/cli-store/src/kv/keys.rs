@@ -140,7 +140,7 @@ impl MeshCommand for Get {
 impl MeshCommand for Del {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (key, range_end) = range(&self.key, self.prefix);
-        (self.guard.check_delete((&key, &range_end), session, output)).await?;
+        (self.guard.check_delete(&key, &range_end, session, output)).await?;
         let request = DeleteRangeRequest {
             key: key.into(),
             range_end: range_end.into(),

@@ -79,6 +79,7 @@ impl<'a> Delivery<'a> {
             (Some(follower), _) => follower.observe(event),
             (None, Event::Settings(_)) => {
                 let target = Target {
+                    refusal: None,
                     subject: Subject {
                         is_instance: self.is_instance,
                         is_container: true,

@@ -7,10 +7,6 @@ use nix::ifaddrs::getifaddrs;
 use service_local::protocol::Keys;
 use service_netns::HostPort;
 
-/// Go's `httputil.ReverseProxy`, for one, puts the `Host` header into the request line.
-pub(super) const HOST_HEADER_WARNING: &str = "http_proxy is set: if the command forwards its clients' Host headers, they can choose what \
-     it calls; to prevent that, use --isolate or --no-proxy-env";
-
 /// The variables that can send a service call to a proxy, each also in upper case.
 const PROXY_VARIABLES: [&str; 4] = ["http_proxy", "https_proxy", "all_proxy", "grpc_proxy"];
 

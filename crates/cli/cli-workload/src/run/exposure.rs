@@ -2,6 +2,9 @@
 
 use super::session::Event;
 
+/// How often in a row a command is started again after it was stopped, to try its fall-backs.
+const RETRIES_MAX: u32 = 2;
+
 /// What `skein run` knows about the addresses on which its command listens.
 #[derive(Default)]
 pub(super) struct Exposure {
@@ -14,6 +17,8 @@ pub(super) struct Exposure {
     is_established: bool,
     /// The reason to stop this start of the command.
     refusal: Option<String>,
+    /// How often the command may still be started again. A first start has nothing to return to.
+    retries: u32,
 }
 
 impl Exposure {
@@ -26,7 +31,19 @@ impl Exposure {
 
     /// Forgets the previous start of the command.
     pub(super) fn restart(&mut self) {
-        *self = Self::new(self.is_tolerated);
+        let retries = match self.refusal {
+            Some(_) => self.retries.saturating_sub(1),
+            None => RETRIES_MAX,
+        };
+        *self = Self {
+            retries,
+            ..Self::new(self.is_tolerated)
+        };
+    }
+
+    /// Whether an earlier release or earlier Settings may be tried in place of the stopped command.
+    pub(super) fn may_fall_back(&self) -> bool {
+        self.retries > 0
     }
 
     pub(super) fn refusal(&self) -> Option<&str> {
@@ -44,8 +61,8 @@ impl Exposure {
                 is_restricted: true,
             } if !self.is_established => {
                 self.refusal = Some(format!(
-                    "the command listens on {address}, where other machines can reach it past the \
-                     Authorization of {service}; make it listen on 127.0.0.1, or pass --isolate, \
+                    "the command listens on {address}, where other machines can bypass the \
+                     policy of {service}; make it listen on 127.0.0.1, or pass --isolate, \
                      or --allow-exposed if a firewall protects the port"
                 ));
                 return self.refusal.clone();
@@ -83,6 +100,18 @@ mod tests {
             is_stopped = exposure.observe(&event, "api").is_some();
         }
         is_stopped
+    }
+
+    #[test]
+    fn only_a_restarted_command_falls_back_and_not_forever() {
+        let mut exposure = Exposure::new(false);
+        let attempts = [(); 4].map(|()| {
+            let may_fall_back = exposure.may_fall_back();
+            exposure.restart();
+            exposure.refusal = Some(String::new());
+            may_fall_back
+        });
+        assert_eq!(attempts, [false, true, true, false]);
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub struct Run {
     /// Register the port even if another process of this user listens on it, as for `docker run -p`
     #[arg(long, requires = "ports")]
     any_process: bool,
-    /// Let the command listen beyond loopback although an Authorization covers its Service
+    /// Let the command listen beyond loopback although a policy restricts who may call its Service
     #[arg(long, requires = "ports", conflicts_with = "isolate")]
     pub(super) allow_exposed: bool,
     /// Unix socket that the command listens on, instead of a port

@@ -35,6 +35,8 @@ pub(crate) trait Reloadable {
 
 /// Where settings go.
 pub(crate) struct Target {
+    /// Why it accepts no Settings at all.
+    pub(crate) refusal: Option<&'static str>,
     pub(crate) subject: Subject,
     /// Containers can share one. Without any, a version with files is refused.
     pub(crate) directory: Option<Rc<RefCell<Directory>>>,
@@ -264,6 +266,9 @@ impl Target {
     }
 
     fn check(&self, settings: &Settings) -> Result<(), String> {
+        if let Some(refusal) = self.refusal {
+            return Err(refusal.to_owned());
+        }
         reload_signal(&settings.on_change)?;
         for (name, value) in settings.env.iter().filter(|_| !self.subject.is_container) {
             variables::check(name, &value.0, self.allowed_variables.as_deref())?;

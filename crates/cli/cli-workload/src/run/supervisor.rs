@@ -152,7 +152,10 @@ impl<'a> Supervisor<'a> {
                     }
                 }
                 // It counts as a failed start, so a deploy returns to the previous release.
-                Wake::Exposed(reason) if self.settings.exited(false, reason.clone()) => {
+                Wake::Exposed(reason)
+                    if self.exposure.may_fall_back()
+                        && self.settings.exited(false, reason.clone()) =>
+                {
                     self.progress.note(reason);
                     self.restart().await?;
                 }

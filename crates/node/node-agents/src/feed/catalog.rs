@@ -115,7 +115,8 @@ impl Catalog {
             ];
         }
         self.terms.advance(&config.set);
-        self.terms.agents_get_all_secrets = migration::agents_get_all_secrets(image);
+        self.terms.agents_get_all_secrets =
+            migration::agents_get_all_secrets_in(image, config.config_revision);
         self.config_revision = config.config_revision;
         self.config = config.stored.clone();
         self.linked = config.checked.clone();

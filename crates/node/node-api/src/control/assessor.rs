@@ -21,7 +21,6 @@ use node_observe::status::handle::StatusHandle;
 use node_trust::identity::stored;
 use parking_lot::Mutex;
 use proxy_config::Change;
-use proxy_config::compiled::ResourceName;
 use proxy_config::migration::{migrate, readable_by_0_6, source_edition};
 use proxy_inspect::access::{Opening, opened};
 use proxy_syntax::Diagnostic;
@@ -128,7 +127,7 @@ impl Assessor {
         assessed
     }
 
-    /// The refusal of a change that would take a Service from a worker on an agent. Admission knows
+    /// The refusal of a change that would take a Service from a command on an agent. Admission knows
     /// only the registered instances, and a worker has no port to register.
     pub(super) async fn confined_workers(&self, candidate: &Candidate) -> Option<String> {
         let DryRun { before, after, .. } = &candidate.validated;
@@ -139,11 +138,9 @@ impl Assessor {
             ..ReportRequest::default()
         };
         let reports = self.reporters.all(&request).await.reports;
-        let errors = confinement.errors(|ResourceName { namespace, name }| {
-            let service = format!("{namespace}/{name}");
-            let running = reports
-                .iter()
-                .filter(|(_, report)| report.settings.iter().any(|it| it.service == service));
+        let errors = confinement.errors(|service| {
+            let name = service.to_string();
+            let running = (reports.iter()).filter(|(_, it)| it.running_services.contains(&name));
             running.map(|(node, _)| node.clone()).collect()
         });
         errors.first().map(ToString::to_string)

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use control_api::v1;
 use mesh_identity::Role;
 use model::CONFIG_PREFIX;
+use node_config::admission::Confinement;
 use node_config::key_policy;
 use node_trust::identity::stored;
 use proxy_config::{DEFAULT_NAMESPACE, Environment, KnownNode, Validated};
@@ -48,6 +49,12 @@ impl Review<'_> {
         all.extend(self.after.revocation_warnings_since(self.before));
         all.extend(self.after.detachment_warnings_since(self.before));
         all.extend(self.after.withdrawal_warnings_since(self.before));
+        let configs = [self.before.resources(), self.after.resources()];
+        all.extend(
+            Confinement::of(self.image, configs)
+                .iter()
+                .flat_map(Confinement::warnings),
+        );
         all.extend(match self.is_manual {
             true => manual_changes::of_owned(self.changes),
             false => manual_changes::overwritten(self.image, self.changes),

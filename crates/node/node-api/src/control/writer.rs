@@ -239,15 +239,7 @@ impl ConfigWriter<'_> {
         if let Some(assessor) = &write.assessor
             && let Some(candidate) = candidate.take()
         {
-            // A verdict on a change that cannot commit would let its author probe others' traffic.
-            if let (Some(cause), false) = (&candidate.validated.must_wait, write.dry_run) {
-                return Err(Proposed::No.mark(refused(cause)));
-            }
-            if !request.delivery.is_rollback()
-                && let Some(cause) = assessor.confined_workers(&candidate).await
-            {
-                return Err(Proposed::No.mark(refused(&cause)));
-            }
+            check_assessable(assessor, &candidate, request.delivery).await?;
             written.assessed = assessor.assess(candidate).await;
             written.warnings = written.assessed.warnings.drain(..).map(warning).collect();
             // The verdict holds only for the config that was assessed.
@@ -353,6 +345,21 @@ impl ConfigWriter<'_> {
             ),
         }
     }
+}
+
+/// Refuses a change before it gets a verdict. One on a change that cannot commit would let its author
+/// probe the traffic of others.
+async fn check_assessable(
+    assessor: &Assessor,
+    candidate: &Candidate,
+    delivery: Delivery,
+) -> Result<(), Status> {
+    let cause = match &candidate.validated.must_wait {
+        Some(cause) if !candidate.is_dry_run => Some(cause.clone()),
+        _ if delivery.is_rollback() => None,
+        _ => assessor.confined_workers(candidate).await,
+    };
+    cause.map_or(Ok(()), |cause| Err(Proposed::No.mark(refused(&cause))))
 }
 
 fn with_note(id: &ProposalId, written: &Written) -> ProposalId {

@@ -14,14 +14,14 @@ use store_mvcc::{Image, KeyRange};
 
 use crate::migration;
 
-/// The Services that a change takes from the agents of a mesh.
+/// The Services that a change confines to the servers, in a mesh with agents.
 pub struct Confinement {
     services: Vec<ResourceName>,
     agents: BTreeSet<NodeName>,
 }
 
 impl Confinement {
-    /// `None` if it takes nothing from any agent.
+    /// `None` if there are none.
     pub fn of(image: &Image, [before, after]: [&ConfigSet; 2]) -> Option<Self> {
         let services = after.confined_since(before);
         if services.is_empty() || migration::agents_get_all_secrets(image) {
@@ -31,6 +31,14 @@ impl Confinement {
         let agents = identities.filter(|it| it.role == Role::Agent);
         let agents = BTreeSet::from_iter(agents.map(|it| it.name));
         (!agents.is_empty()).then_some(Self { services, agents })
+    }
+
+    /// A warning for each of the Services, whose next start on an agent would be refused.
+    pub fn warnings(&self) -> Vec<Diagnostic> {
+        let text = "agents can no longer run this Service, because only servers get its Secrets and \
+                    keys; if they should, select them here";
+        let warning = |service| Diagnostic::new(format!("Service/{service}"), "nodes", text);
+        self.services.iter().map(warning).collect()
     }
 
     /// An error for each of the Services that an agent runs, according to `nodes_of`.

@@ -312,6 +312,20 @@ impl Mesh {
 }
 
 #[test]
+fn a_migration_that_changes_nothing_adds_no_version() {
+    let mut mesh = Mesh::upgraded(&[Some("trusted_hops: 1")]);
+    let change = Change::new().put(FIRST_EDITION, &CURRENT, None);
+    let recorded = mesh
+        .store
+        .machine
+        .apply(&Proposal::internal(change.into_command()));
+    recorded.result.unwrap();
+    mesh.add_agent();
+    mesh.migrate();
+    assert_eq!(mesh.image().config_revision(), ConfigRevision(1));
+}
+
+#[test]
 fn only_in_a_mesh_with_agents_do_services_keep_their_keys_there() {
     const NOTES: &str = "default/Service/notes";
     for has_agent in [false, true] {

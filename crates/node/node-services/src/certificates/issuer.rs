@@ -2,20 +2,23 @@
 
 use control_api::service as api;
 use control_api::service::issuance_server::Issuance;
-use mesh_identity::{IdentityId, KeyPair, PublicKey, ServiceCredentials, ServiceSubject, unix_now};
+use mesh_identity::{
+    IdentityId, KeyPair, PublicKey, Role, ServiceCredentials, ServiceSubject, unix_now,
+};
 use node_base::blocking;
 use node_base::state::store::StoreHandle;
 use node_config::cache::ConfigCache;
-use node_trust::identity::ca_state;
+use node_config::migration;
 use node_trust::identity::local::LocalIdentity;
 use node_trust::identity::verifier::MeshCaller;
+use node_trust::identity::{ca_state, stored};
 use node_trust::secrets::data_keys::DataKeys;
 use proxy_config::ConfigSet;
 use proxy_config::compiled::ResourceName;
 use tls::service::{Holder, ServiceId};
 use tonic::{Request, Response, Status};
 
-use crate::permission::{self, Candidate, LocalUser};
+use crate::permission::{self, Candidate, LocalUser, Refusal, service_name};
 
 /// The most certificates in one request.
 pub(super) const BATCH_MAX: usize = 64;
@@ -105,8 +108,18 @@ impl Issuer {
         };
         let issue = |request: &api::CertificateRequest| -> Result<String, String> {
             let public_key = PublicKey::from_der(&request.public_key);
+            let service = authorize(&config, node, request)?;
+            // An agent of 0.6 would run the Service without its Settings.
+            if let Some(service) = service_name(&service).filter(|it| config.confines(it))
+                && !migration::agents_get_all_secrets_in(&image, revision)
+                && (stored::identities(&image).iter())
+                    .any(|it| it.id == id && it.role == Role::Agent)
+            {
+                let node = node.name.clone();
+                return Err(Refusal::Confined { service, node }.to_string());
+            }
             let subject = ServiceSubject {
-                id: &authorize(&config, node, request)?,
+                id: &service,
                 holder: &holder,
                 public_key: &public_key.map_err(|error| error.to_string())?,
             };

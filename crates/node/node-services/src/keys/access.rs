@@ -216,8 +216,7 @@ impl KeyAccess {
         if node.role() != Role::Server {
             let node = Candidate::of_identity(&node.record, &BTreeMap::new());
             permission::check_stored(config, service, &node, &LocalUser::root()).map_err(denied)?;
-            let is_confined = config.resource(&id).is_some_and(|it| it.is_confined(false));
-            if is_confined && !migration::agents_get_all_secrets(image) {
+            if config.confines(service) && !migration::agents_get_all_secrets(image) {
                 return Err(denied(Refusal::Confined {
                     service: service.clone(),
                     node: node.name,

@@ -101,6 +101,14 @@ impl LocalSettings {
         }
     }
 
+    /// The Services that have an open session.
+    pub(super) fn running_services(&self) -> Vec<String> {
+        let groups = self.groups();
+        let is_running = |group: &Group| group.members.values().any(|it| it.ended.is_none());
+        let running = groups.iter().filter(|(_, group)| is_running(group));
+        running.map(|(service, _)| service.to_string()).collect()
+    }
+
     /// Takes a request of `skein restart` for the instance with this id.
     pub fn request_restart(
         &self,

@@ -11,6 +11,7 @@ impl ReportPart for LocalSettings {
         if !request.settings {
             return;
         }
+        report.running_services = self.running_services();
         self.visit(|service, group, member| {
             let (Some(own), waiting) = (member.state.clone(), group.waiting(member)) else {
                 return;

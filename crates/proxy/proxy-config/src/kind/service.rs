@@ -274,7 +274,7 @@ impl ResourceKind for ServiceSpec {
                 .collect(),
             labels: Labels::from(&metadata.labels),
             nodes: metadata.nodes.clone(),
-            is_withheld: metadata.is_marked_as_confined(),
+            is_confined: metadata.is_marked_as_confined(),
             user: self.user.clone(),
             instances: self
                 .instances
@@ -367,7 +367,7 @@ pub struct Service {
     /// The nodes that may run it; `None` allows all.
     pub nodes: Option<NodeSelector>,
     /// This node is an agent that does not get the Service's Secrets and keys, so it may not run it.
-    pub is_withheld: bool,
+    pub is_confined: bool,
     /// The user that may run it besides root; `None` for the user that the node runs as.
     pub user: Option<UnixUser>,
     /// The static instances on all nodes.
@@ -442,10 +442,10 @@ impl Service {
     ) -> impl Iterator<Item = &'a StaticInstance> + use<'a> {
         let is_allowed = self.allows_node(node, labels);
         let all = self.instances.iter();
-        // One that names a node which may not run it is listed, so that the node reports why.
+        // An instance that names a node which may not run it is listed, so that the node reports why.
         let is_here = move |it: &StaticInstance| match &it.node {
             Some(own) => own == node,
-            None => !self.is_withheld,
+            None => !self.is_confined,
         };
         all.filter(move |it| is_allowed && is_here(it))
     }

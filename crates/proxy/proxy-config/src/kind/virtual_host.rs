@@ -9,7 +9,7 @@ pub(crate) mod route;
 mod route_compiler;
 pub(crate) mod router;
 pub(crate) mod service_hosts;
-mod shadowing;
+pub(crate) mod shadowing;
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -198,10 +198,18 @@ impl MatchSpec {
         }
     }
 
-    /// The wildcards of shells and web frameworks are ordinary characters here.
     fn warn_of_wildcards(&self, at: Validator<'_>) {
+        for (field, text) in self.false_wildcards() {
+            at.field(field).warn_if(true, text);
+        }
+    }
+
+    /// The wildcards of shells and web frameworks are ordinary characters here. Returns each field that
+    /// has one, with the problem and its remedy.
+    pub(crate) fn false_wildcards(&self) -> Vec<(&'static str, String)> {
         let is_wildcard = |it: &&str| it.contains('*') || it.starts_with([':', '{']);
         let template = self.path_template.as_ref().map(PathTemplate::example);
+        let mut found = Vec::new();
         for (field, path) in [
             ("path", self.path.as_ref().map(PathText::as_str)),
             (
@@ -210,22 +218,21 @@ impl MatchSpec {
             ),
             ("path_template", template.as_deref()),
         ] {
-            let segment = path.and_then(|path| path.split('/').skip(1).find(is_wildcard));
-            at.field(field).warn_if(
-                segment.is_some(),
-                format_args!(
-                    "`{}` is not a wildcard, and matches only itself; write `path_prefix: /a` for \
-                     everything below /a, `path_template: /a/{{id}}`, or a `path_regex`",
-                    segment.unwrap_or_default()
-                ),
-            );
+            if let Some(segment) = path.and_then(|path| path.split('/').skip(1).find(is_wildcard)) {
+                let text = format!(
+                    "`{segment}` is not a wildcard, and matches only itself; write `path_prefix: /a` \
+                     for everything below /a, `path_template: /a/{{id}}`, or a `path_regex`"
+                );
+                found.push((field, text));
+            }
         }
         let regex = self.path_regex.as_deref().map_or("", Pattern::as_str);
-        at.field("path_regex").warn_if(
-            regex.contains("/*"),
-            "in a regular expression, `/*` matches only slashes; write `/.*` for any path below, \
-             or `/?` for an optional slash",
-        );
+        if regex.contains("/*") {
+            let text = "in a regular expression, `/*` matches only slashes; write `/.*` for any path \
+                        below, or `/?` for an optional slash";
+            found.push(("path_regex", text.to_owned()));
+        }
+        found
     }
 
     /// The conditions that the router evaluates.

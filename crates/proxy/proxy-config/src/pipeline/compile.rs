@@ -5,6 +5,7 @@
 
 pub(crate) mod authorization;
 pub(crate) mod boundary;
+mod exposures;
 pub(crate) mod managed;
 mod plain_text;
 mod routers;

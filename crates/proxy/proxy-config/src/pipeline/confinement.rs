@@ -14,7 +14,7 @@ use crate::pipeline::set::ConfigSet;
 use crate::value::name::ResourceName;
 
 /// The annotation of an agent's copy of a confined Service.
-const MARK: &str = "skein-servers-only";
+const MARK: &str = "skein-confined";
 
 impl Metadata {
     pub(crate) fn is_marked_as_confined(&self) -> bool {
@@ -31,10 +31,9 @@ impl Resource {
         has_secret.then_some(service)
     }
 
-    /// Whether this is a confined Service, given whether its Settings refer to a Secret.
-    pub fn is_confined(&self, has_secrets: bool) -> bool {
-        self.metadata.nodes.is_none()
-            && matches!(&self.spec, Spec::Service(spec) if spec.keys || has_secrets)
+    /// Whether this is a Service with `keys`.
+    pub(crate) fn has_keys(&self) -> bool {
+        matches!(&self.spec, Spec::Service(spec) if spec.keys)
     }
 
     pub(crate) fn marked_as_confined(&self) -> Self {
@@ -45,8 +44,8 @@ impl Resource {
 }
 
 impl ConfigSet {
-    /// The confined Services among `names`.
-    pub(crate) fn confined(&self, names: &BTreeSet<ResourceName>) -> Vec<&Resource> {
+    /// The Services among `names` that have Secrets or keys, whatever their `nodes`.
+    fn with_secrets_or_keys(&self, names: &BTreeSet<ResourceName>) -> Vec<&Resource> {
         let is_named = |service: ResourceName| names.contains(&service);
         let with_secrets: BTreeSet<_> = (self.of_kind(Kind::Settings))
             .filter(|it| it.settings_service().is_some_and(is_named))
@@ -54,9 +53,27 @@ impl ConfigSet {
             .collect();
         let services = names.iter().filter_map(|name| self.resource(&id_of(name)));
         services
-            .filter(|it| it.is_confined(with_secrets.contains(&it.name())))
+            .filter(|it| it.has_keys() || with_secrets.contains(&it.name()))
             .map(|it| &**it)
             .collect()
+    }
+
+    /// Whether the Service has Secrets or keys, whatever its `nodes`.
+    pub fn has_secrets_or_keys(&self, service: &ResourceName) -> bool {
+        !(self.with_secrets_or_keys(&[service.clone()].into())).is_empty()
+    }
+
+    /// Whether the Service is confined.
+    pub fn confines(&self, service: &ResourceName) -> bool {
+        let resource = self.resource(&id_of(service));
+        resource.is_some_and(|it| it.metadata.nodes.is_none()) && self.has_secrets_or_keys(service)
+    }
+
+    /// The confined Services among `names`.
+    pub(crate) fn confined(&self, names: &BTreeSet<ResourceName>) -> Vec<&Resource> {
+        let mut services = self.with_secrets_or_keys(names);
+        services.retain(|it| it.metadata.nodes.is_none());
+        services
     }
 
     /// The Services that agents could run under `before`, and that are confined now.
@@ -87,11 +104,11 @@ pub fn confinement_error(
     let first = agents.first()?;
     let place = match agents.len() - 1 {
         0 => format!("the agent {first}"),
-        1 => format!("the agent {first} and one other"),
-        others => format!("the agent {first} and {others} others"),
+        1 => format!("the agent {first} and one other agent"),
+        others => format!("the agent {first} and {others} other agents"),
     };
     let text = format!(
-        "the Service runs on {place}, and without this field only servers get its Secrets and \
+        "the Service runs on {place}, and without `nodes` only servers get its Secrets and \
          keys; select the nodes that run it, or write `nodes: all`"
     );
     Some(Diagnostic::new(id_of(service).to_string(), "nodes", &text))

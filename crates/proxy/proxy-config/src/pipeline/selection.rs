@@ -202,9 +202,11 @@ impl Selection {
     }
 
     /// Whether `resource` is a Service whose Secrets and keys these nodes do not get.
-    fn withholds(&self, resource: &Resource) -> bool {
+    fn is_confined(&self, resource: &Resource) -> bool {
         !self.class.gets_all_secrets
-            && resource.is_confined(self.secret_recipients.contains(&resource.name()))
+            && resource.kind() == Kind::Service
+            && resource.metadata.nodes.is_none()
+            && (resource.has_keys() || self.secret_recipients.contains(&resource.name()))
     }
 
     /// Returns whether the set changed.
@@ -250,7 +252,7 @@ impl Selection {
             // Only the store uses it.
             Kind::KeyPolicy => false,
             Kind::Settings => service_of(resource, &self.selected)
-                .is_some_and(|it| resource.secret_recipient().is_none() || !self.withholds(it)),
+                .is_some_and(|it| resource.secret_recipient().is_none() || !self.is_confined(it)),
             _ => true,
         };
         is_usable && (self.class).is_selected_by(recipients(resource, &self.selected))
@@ -261,7 +263,7 @@ impl Selection {
             self.selected.insert(narrowed);
             return;
         }
-        if self.withholds(resource) {
+        if self.is_confined(resource) {
             return self.selected.insert(resource.marked_as_confined());
         }
         let id = resource.id();

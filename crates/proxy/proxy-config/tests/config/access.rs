@@ -342,3 +342,32 @@ fn only_changed_routes_count_towards_the_limit() {
     let rows = opened(&before, &config("/big"));
     assert!(rows[0].text.contains("not examined") && !rows[0].is_grant);
 }
+
+#[test]
+fn widening_a_service_with_keys_to_all_nodes_loses_a_protection() {
+    let service = |fields: &str| set(&format!("{{kind: Service, name: a, {fields}}}"));
+    let rows = |from: &str, to: &str| {
+        let rows = opened(&service(from), &service(to));
+        Vec::from_iter(rows.iter().map(|it| it.is_grant))
+    };
+    assert_eq!(
+        rows("keys: true, nodes: [a1]", "keys: true, nodes: all"),
+        [false]
+    );
+    // The remedy for a refused instance needs no acceptance.
+    assert_eq!(rows("keys: true", "keys: true, nodes: all"), [true]);
+    assert!(rows("nodes: [a1]", "nodes: all").is_empty());
+}
+
+#[test]
+fn another_form_of_a_field_of_the_defaults_removes_its_parts() {
+    let defaults = |value: &str| set(&format!("{{kind: Defaults, access_log: {value}}}"));
+    let rows = opened(
+        &defaults("{when: [errors]}"),
+        &defaults("[{path: /var/log/a}]"),
+    );
+    assert_eq!(
+        Vec::from_iter(rows.iter().map(|it| &it.subject)),
+        ["Defaults access_log.when"]
+    );
+}

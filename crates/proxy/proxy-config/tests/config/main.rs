@@ -16,6 +16,7 @@ mod dns_endpoints;
 mod error_pages;
 mod examples;
 mod explaining;
+mod exposures;
 mod files;
 mod filters;
 mod headers;

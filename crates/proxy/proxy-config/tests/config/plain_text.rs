@@ -84,7 +84,7 @@ fn only_a_new_and_unintended_login_in_plain_text_is_an_error() {
     let errors = |before: &[&str], change: &str| {
         let before = (before.iter()).fold(set(LISTENERS), |all, it| with(&all, it));
         let after = validate_config(&with(&before, change)).unwrap();
-        let errors = after.plain_text_logins_since(&validate_config(&before).unwrap());
+        let errors = after.exposures_since(&validate_config(&before).unwrap());
         Vec::from_iter(errors.iter().map(ToString::to_string))
     };
     let private = site("shop", LOGIN);

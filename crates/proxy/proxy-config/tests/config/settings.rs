@@ -239,7 +239,7 @@ fn an_agent_gets_the_secrets_of_a_service_without_nodes_only_before_the_migratio
     let mut selection = Selection::new(SelectorTerms::default().class_of(&agent));
     let plain = settings("env: {A: 1}");
     let with_secret = config.of_kind(Kind::Settings).next().unwrap().to_yaml();
-    for (change, is_withheld, secrets) in [
+    for (change, is_confined, secrets) in [
         ("{kind: Service, name: api}", true, 0),
         (&plain, false, 0),
         ("{kind: Service, name: api, keys: true}", true, 0),
@@ -255,8 +255,8 @@ fn an_agent_gets_the_secrets_of_a_service_without_nodes_only_before_the_migratio
         assert_eq!(selected.of_kind(Kind::Secret).count(), secrets, "{change}");
         let services = compiled(selected).config.services.clone();
         assert_eq!(
-            services.get(&named("api")).unwrap().is_withheld,
-            is_withheld
+            services.get(&named("api")).unwrap().is_confined,
+            is_confined
         );
     }
 

@@ -11,7 +11,7 @@ use proxy_config::authorization::{
     AuthorizationSpec, Call, CallRequest, CallRuleSpec, CallerPattern, Login, Policy, Reason,
 };
 use proxy_config::compiled::{Caller, ResourceName};
-use proxy_config::resource::{ServiceSpec, Spec};
+use proxy_config::resource::{NodeSelector, ServiceSpec, Spec};
 use proxy_config::{ConfigSet, Kind, ResourceId};
 
 use super::clients::{clients, is_specific};
@@ -34,6 +34,14 @@ pub(super) fn compare(
         let versions = [before.resource(id), after.resource(id)];
         if let (Some(old), Some(new)) = (service(before, id), service(after, id)) {
             findings.add_all(id, service_gaps(old, new), "");
+            let [old_nodes, new_nodes] = versions.map(|it| it?.metadata.nodes.as_ref());
+            if old_nodes != new_nodes
+                && new_nodes.is_some_and(NodeSelector::is_all)
+                && after.has_secrets_or_keys(&id.name)
+            {
+                let gap = Gap::lost("agents", "now gives its Secrets and keys to every agent");
+                findings.add_all(id, vec![gap.granted_if(old_nodes.is_none())], "");
+            }
             affected.insert((&*id.name.namespace, Some(&*id.name.name)));
             let [old, new] = versions.map(|it| it.map(|it| &it.metadata.labels));
             affects_all |= old != new && after.of_kind(Kind::Segment).next().is_some();

@@ -61,10 +61,8 @@ fn fields(set: &ConfigSet) -> Value {
 
 /// Adds the paths of the fields that `old` has and `new` lacks.
 fn add_missing(old: &Value, new: &Value, prefix: &str, paths: &mut Vec<String>) {
-    let (Some(old), Some(new)) = (old.as_object(), new.as_object()) else {
-        return;
-    };
-    for (key, value) in old {
+    // A list or a single value in the place of a map has none of its fields.
+    for (key, value) in old.as_object().into_iter().flatten() {
         match new.get(key) {
             Some(kept) => add_missing(value, kept, &format!("{prefix}{key}."), paths),
             None => paths.push(format!("{prefix}{key}")),

@@ -5,29 +5,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proxy_config::resource::{MatchSpec, NodeSelector, RespondSpec, RouteSpec, Spec};
+use proxy_config::resource::{MatchSpec, RespondSpec, RouteSpec, Spec};
 use proxy_config::{ConfigSet, Kind, Resource, ResourceId, validate_config};
 
 use super::findings::{OpenedRoute, UNEXAMINED};
 use super::{REMOVED_FIELD, analyse};
-
-/// A label that no node has.
-const CLOSED_LABEL: &str = "skein-closed-by-quarantine";
 
 /// `fallback` without the access that it would open, compared with `quarantined`. A route that would
 /// lose a protection responds with 503, and so does each route to such a Cluster. A Listener that
 /// would lose one stays closed. Secrets keep their newer values.
 pub fn closed_fallback(fallback: &ConfigSet, quarantined: &ConfigSet) -> ConfigSet {
     let mut closed = with_newer_secrets(fallback, quarantined);
-    let (openings, routes) = analyse(quarantined, &closed);
-    let mut whole = BTreeSet::new();
-    for opening in openings.into_iter().filter(|it| !it.is_grant) {
-        match opening.id.split('-').next() {
-            Some(REMOVED_FIELD) => {}
-            Some(UNEXAMINED) => whole.extend(fallback.changed_since(quarantined)),
-            _ if opening.resource.kind == Kind::VirtualHost => {}
-            _ => drop(whole.insert(opening.resource)),
-        }
+    let (mut whole, mut routes) = opened_parts(&closed, quarantined);
+    if !whole.is_empty() {
+        keep_policy(&mut closed, quarantined, &whole);
+        (whole, routes) = opened_parts(&closed, quarantined);
     }
     let mut by_site = BTreeMap::<_, Vec<_>>::new();
     for route in &routes {
@@ -38,7 +30,7 @@ pub fn closed_fallback(fallback: &ConfigSet, quarantined: &ConfigSet) -> ConfigS
             Some(host) if site.kind == Kind::VirtualHost => {
                 close_routes(host, &routes, quarantined)
             }
-            // The virtual host that protects this Service's calls does not exist yet.
+            // The virtual host that protects this Service's calls is only in the quarantined config.
             _ if site.kind == Kind::Service => (routes.iter())
                 .find_map(|it| quarantined.resource(&it.former.as_ref()?.0))
                 .and_then(|host| close(host)),
@@ -49,14 +41,58 @@ pub fn closed_fallback(fallback: &ConfigSet, quarantined: &ConfigSet) -> ConfigS
     for resource in whole.iter().filter_map(|id| close(fallback.resource(id)?)) {
         closed.insert(resource);
     }
-    let is_policy = |id: &ResourceId| {
-        use Kind::{Authorization, Defaults, Segment, Service};
-        matches!(id.kind, Authorization | Defaults | Segment | Service)
-    };
-    if whole.iter().any(is_policy) {
+    remove_listeners(&mut closed, |id| whole.contains(id));
+    // A resource that does not link would keep the version that the node runs, which may be open.
+    if closed.changed_since(fallback).next().is_some() && validate_config(&closed).is_err() {
+        closed = fallback.clone();
+        remove_listeners(&mut closed, |_| true);
         keep_policy(&mut closed, quarantined, &whole);
     }
     closed
+}
+
+/// The resources of `fallback` that lose a protection as a whole, and its routes that lose one.
+fn opened_parts(
+    fallback: &ConfigSet,
+    quarantined: &ConfigSet,
+) -> (BTreeSet<ResourceId>, BTreeSet<OpenedRoute>) {
+    let (openings, routes) = analyse(quarantined, fallback);
+    let mut whole = BTreeSet::new();
+    for opening in openings.into_iter().filter(|it| !it.is_grant) {
+        match opening.id.split('-').next() {
+            Some(REMOVED_FIELD) => {}
+            Some(UNEXAMINED) => whole.extend(fallback.changed_since(quarantined)),
+            _ if opening.resource.kind == Kind::VirtualHost => {}
+            _ => drop(whole.insert(opening.resource)),
+        }
+    }
+    (whole, routes)
+}
+
+/// Also removes them from the virtual hosts that name them.
+fn remove_listeners(config: &mut ConfigSet, is_removed: impl Fn(&ResourceId) -> bool) {
+    let (before, kind) = (config.clone(), Kind::Listener);
+    for id in before.of_kind(kind).map(|it| it.id()).filter(&is_removed) {
+        config.remove(&id);
+    }
+    for original in before.of_kind(Kind::VirtualHost) {
+        let mut host = Resource::clone(original);
+        let Spec::VirtualHost(spec) = &mut host.spec else {
+            continue;
+        };
+        let Some(listeners) = &mut spec.listeners else {
+            continue;
+        };
+        listeners.retain(|it| {
+            let name = it.resolve(original.namespace());
+            !is_removed(&ResourceId { kind, name })
+        });
+        if listeners.is_empty() {
+            config.remove(&original.id());
+        } else {
+            config.insert(host);
+        }
+    }
 }
 
 /// A rotated Secret may have leaked. The old values stay only if the config needs one that is gone.
@@ -79,7 +115,7 @@ fn unavailable(matches: MatchSpec) -> RouteSpec {
         matches,
         respond: Some(Box::new(RespondSpec {
             status: 503,
-            body: "this route is closed while the node runs an earlier config\n".to_owned(),
+            body: "temporarily unavailable\n".to_owned(),
             headers: BTreeMap::new(),
         })),
         ..RouteSpec::default()
@@ -116,7 +152,7 @@ fn close_routes(
     Some(host)
 }
 
-/// A version of `resource` that serves nothing, if it is of a kind that serves traffic.
+/// A version of `resource` that serves nothing, if it is a virtual host or a Cluster.
 fn close(resource: &Resource) -> Option<Resource> {
     let mut closed = resource.clone();
     match &mut closed.spec {
@@ -126,18 +162,10 @@ fn close(resource: &Resource) -> Option<Resource> {
             spec.headers = Default::default();
         }
         Spec::Cluster(spec) => {
-            let sharing = std::mem::take(spec);
-            spec.edge_namespaces = sharing.edge_namespaces;
-            spec.withdrawn_namespaces = sharing.withdrawn_namespaces;
-        }
-        // Virtual hosts refer to it, so it cannot be removed.
-        Spec::Listener(_) => {
-            let mut labels = match resource.nodes() {
-                Some(NodeSelector::Labels(labels)) => labels.clone(),
-                _ => BTreeMap::new(),
-            };
-            labels.insert(CLOSED_LABEL.to_owned(), "true".to_owned());
-            closed.metadata.nodes = Some(NodeSelector::Labels(labels));
+            let original = std::mem::take(spec);
+            spec.edge_namespaces = original.edge_namespaces;
+            spec.withdrawn_namespaces = original.withdrawn_namespaces;
+            spec.subsets = original.subsets;
         }
         _ => return None,
     }
@@ -145,13 +173,16 @@ fn close(resource: &Resource) -> Option<Resource> {
 }
 
 /// Takes the rules for calls from `quarantined`, so that the callers that it allows keep working, and
-/// the settings of the Defaults that close ports, files and namespaces.
+/// the settings of the Defaults that close ports, files and namespaces, or limit the trust in proxies.
 fn keep_policy(closed: &mut ConfigSet, quarantined: &ConfigSet, opened: &BTreeSet<ResourceId>) {
     for id in Vec::from_iter(quarantined.changed_since(closed)) {
         let is_rule = matches!(id.kind, Kind::Authorization | Kind::Segment);
+        // The rules may refer to a Service that the fallback lacks.
+        let is_needed =
+            id.kind == Kind::Service && (opened.contains(&id) || closed.resource(&id).is_none());
         match quarantined.resource(&id) {
             None if is_rule => drop(closed.remove(&id)),
-            Some(newer) if is_rule || (id.kind == Kind::Service && opened.contains(&id)) => {
+            Some(newer) if is_rule || is_needed => {
                 closed.insert(Resource::clone(newer));
             }
             _ => {}
@@ -167,6 +198,10 @@ fn keep_policy(closed: &mut ConfigSet, quarantined: &ConfigSet, opened: &BTreeSe
         spec.bind_ipv6 = newer.bind_ipv6;
         spec.links_leave_root = newer.links_leave_root;
         spec.namespaces = newer.namespaces;
+        spec.trusted_proxies = newer.trusted_proxies;
+        spec.trusted_hops = newer.trusted_hops;
     }
-    closed.insert(defaults);
+    if defaults != of(closed) {
+        closed.insert(defaults);
+    }
 }

@@ -18,16 +18,17 @@ const TWO_PORTS: &str = "
 { kind: VirtualHost, name: admin, domains: ['api.skein:18081'], routes: [{ respond: { status: 200, body: admin } }] }
 ";
 
-/// Resolves only `alias.test`, as a search domain would.
+/// Resolves `alias.test` as a search domain would, and `outside.test` to a closed port.
 #[derive(Default)]
 struct Alias(OnceLock<Ipv4Addr>);
 
 impl Egress for Alias {
     fn resolve(&self, host: &str, _: u16) -> BoxFuture<'_, Result<Vec<SocketAddr>, EgressError>> {
-        Box::pin(std::future::ready(Err(match host {
-            "alias.test" => EgressError::Loopback(*self.0.get().unwrap()),
-            _ => EgressError::Unresolved,
-        })))
+        Box::pin(std::future::ready(match host {
+            "alias.test" => Err(EgressError::Loopback(*self.0.get().unwrap())),
+            "outside.test" => Ok(vec![(Ipv4Addr::LOCALHOST, 1).into()]),
+            _ => Err(EgressError::Unresolved),
+        }))
     }
 }
 
@@ -59,9 +60,18 @@ async fn short_names_and_port_numbers_choose_the_target() {
             assert_eq!(get(&mut client, &url).await.text(), text, "{url}");
         }
     }
-    let steered = "GET http://api/ HTTP/1.1\r\nhost: api\r\nx-forwarded-for: 192.0.2.1\r\n\r\n";
-    client.send(steered).await;
-    assert_eq!(client.response().await.status, 403);
+    // The client of a reverse proxy must not choose what that calls.
+    for (host, header, status) in [
+        ("api", "x-forwarded-for", 403),
+        ("api", "x-skein-caller", 403),
+        ("outside.test", "X-Skein-Caller", 403),
+        ("outside.test", "x-forwarded-for", 503),
+    ] {
+        let mut client = Client::connect(listeners(&proxy).proxy_port.unwrap()).await;
+        let steered = format!("GET http://{host}/ HTTP/1.1\r\nhost: {host}\r\n{header}: a\r\n\r\n");
+        client.send(&steered).await;
+        assert_eq!(client.response().await.status, status, "{host} {header}");
+    }
 
     for (dialled, in_host, text) in [(18_080, 18_081, "api"), (18_081, 18_080, "admin")] {
         let mut client = Client::connect((ip, dialled).into()).await;

@@ -25,6 +25,7 @@ routes: [{ redirect: { scheme: https, host: shop.internal } }]
 ---
 kind: VirtualHost
 name: shop
+listeners: [https]
 domains: [shop.internal]
 headers:
   # Each roll-out raises the number.

@@ -10,6 +10,7 @@ use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::Output;
 use control_api::change::RolloutState::{AwaitingConfirmation, Paused, Running};
 use control_api::{change, v1};
+use mesh_report::impact::Impact;
 use model::CONFIG_PREFIX;
 use proxy_config::migration::SERVE_OWNER as OWNER;
 use proxy_config::{DEFAULT_NAMESPACE, Kind, Resource, parse_value};
@@ -53,6 +54,7 @@ impl Stored {
         &self,
         session: &Session,
         change: change::ApplyRequest,
+        accepts_impact: bool,
     ) -> Result<u64, CommandError> {
         if change.documents.is_empty() && change.deletes.is_empty() {
             return Ok(session.status().await?.config_revision);
@@ -75,17 +77,32 @@ impl Stored {
         }
         let request = change::SubmitRequest {
             change: Some(change),
-            // The command line states what the site is now, whatever it served before.
-            accept_impact: true,
+            // The command line states what its own site is now, whatever that served before.
+            accept_impact: accepts_impact || !self.has_added_site(),
             // An edit since the read refuses the whole change.
             if_revision: Some(self.revision),
         };
         let response = changes::submit(session, &request, &[]).await?;
         let result = response.change.and_then(|it| it.result);
-        match result.filter(|_| !response.refused) {
-            Some(result) => Ok(result.config_revision),
-            None => Err(CommandError::refused(Vec::new())),
+        if let Some(result) = result.filter(|_| !response.refused) {
+            return Ok(result.config_revision);
         }
+        let impact: Impact = serde_json::from_slice(&response.impact).unwrap_or_default();
+        let lost = impact.access.iter().filter(|it| !it.grant);
+        let lost = Vec::from_iter(lost.map(|it| format!("{} {}", it.subject, it.text)));
+        Err(CommandError::new(
+            ErrorKind::Impact,
+            format!(
+                "nothing was changed, because these arguments would open the sites that you have \
+                 added ({}); use the earlier arguments, or add --accept-impact",
+                lost.join(", and ")
+            ),
+        ))
+    }
+
+    fn has_added_site(&self) -> bool {
+        let mut resources = self.resources.values().flatten();
+        resources.any(|it| it.kind() == Kind::VirtualHost && it.owner() != Some(OWNER))
     }
 }
 
@@ -93,11 +110,12 @@ impl Stored {
 pub(super) async fn apply(
     session: &Session,
     site: &Site,
+    accepts_impact: bool,
     output: &mut Output<'_>,
 ) -> Result<u64, CommandError> {
     let stored = Stored::read(session).await?;
     let change = plan(site, stored.resources.clone(), output)?;
-    stored.submit(session, change).await
+    stored.submit(session, change, accepts_impact).await
 }
 
 fn empty_change() -> change::ApplyRequest {
@@ -133,6 +151,7 @@ fn plan(
     ]
     .concat();
     let is_edit = |old: &Resource| originals.iter().any(|it| is_edit_of(old, it));
+    let is_original = |old: &Resource| originals.iter().any(|it| it.spec == old.spec);
     for resource in &site.resources(Variant::Latest)? {
         match stored.remove(&resource.key()) {
             // A user who has changed `nodes` has decided where the site is served.
@@ -142,6 +161,7 @@ fn plan(
             {
                 continue;
             }
+            Some(Some(old)) if old.kind() == Kind::Listener && is_original(&old) => {}
             // An edited Listener could be open to more clients than --listen states.
             Some(Some(old)) if old.kind() != Kind::Listener && is_edit(&old) => {
                 output.note(&format!("warning: keeping {}, which was edited", old.id()));

@@ -11,6 +11,7 @@ use control_api::WITHIN_LIMITS_KEY;
 use control_api::certificate::certificates_client::CertificatesClient;
 use control_api::certificate::{Certificate, ListRequest, RenewRequest, State};
 use control_api::v1::{ListenerState, NodeStatus};
+use model::Version;
 use node_base::state::saved_certificates;
 use proxy_config::{Kind, Resource};
 use tonic::Request;
@@ -19,6 +20,17 @@ use tonic::metadata::MetadataValue;
 use super::site::Site;
 
 const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Checks that the store accepts this release's fields, which takes a moment after an upgrade.
+pub(super) async fn check_upgraded(session: &Session) -> Result<(), CommandError> {
+    let status = session.status().await?;
+    if status.downgrade || status.cluster_version == Version::CURRENT.to_string() {
+        return Ok(());
+    }
+    Err(CommandError::failed(
+        "the store has not been upgraded to this release; see the log",
+    ))
+}
 
 /// Checks that the node runs `resources`, which were committed at `revision`.
 pub(super) async fn check_applied(

@@ -40,7 +40,7 @@ pub(super) struct SiteFlags {
 pub(super) enum Variant {
     /// Its route lists the upgrades that it allows.
     V0_4,
-    /// Its site is served by every node.
+    /// Its site is served by every node, and a virtual host redirects to HTTPS.
     V0_6,
     Latest,
 }
@@ -49,13 +49,13 @@ pub(super) enum Variant {
 pub(super) struct Site {
     pub(super) target: Target,
     pub(super) listen: Bind,
-    /// The node that serves the site, if its name is known.
+    /// The node that serves the site. It is set once the data directory has been read.
     pub(super) node: Option<NodeName>,
     flags: SiteFlags,
 }
 
 impl Site {
-    pub(super) fn new(mut flags: SiteFlags, node: Option<NodeName>) -> Result<Self, CommandError> {
+    pub(super) fn new(mut flags: SiteFlags) -> Result<Self, CommandError> {
         flags.domain.sort_unstable();
         flags.domain.dedup();
         let port = if flags.domain.is_empty() {
@@ -66,7 +66,7 @@ impl Site {
         let site = Self {
             target: Target::parse(&flags.target).map_err(CommandError::usage)?,
             listen: flags.listen.unwrap_or(Bind { ip: None, port }),
-            node,
+            node: None,
             flags,
         };
         if site.redirect() == Some(site.listen) {
@@ -120,8 +120,11 @@ impl Site {
             ));
         }
         if let Some(bind) = self.redirect() {
-            let redirect = format!("redirect_to_https: {}\n", self.listen.port);
-            documents.push(listener("serve-redirect", bind) + &redirect);
+            let mut redirect = listener("serve-redirect", bind);
+            if variant == Variant::Latest {
+                redirect += &format!("redirect_to_https: {}\n", self.listen.port);
+            }
+            documents.push(redirect);
         }
         let root = self.target.directory().map(|root| quoted(root.display()));
         let comment = root.map(|root| format!("# Each node needs --files-root {root}.\n"));
@@ -134,11 +137,9 @@ impl Site {
             domains => domains.join(", "),
         };
         // On a machine that joins later, the same loopback port belongs to another application.
-        let nodes = match &self.node {
-            _ if variant != Variant::Latest || !self.target.is_loopback() => String::new(),
-            Some(node) => format!("nodes: [{}]\n", quoted(node)),
-            None => "# Add `nodes: [NAME]` unless every node runs the application.\n".to_owned(),
-        };
+        let is_local = variant == Variant::Latest && self.target.is_loopback();
+        let node = self.node.as_ref().filter(|_| is_local);
+        let nodes = node.map_or_else(String::new, |it| format!("nodes: [{}]\n", quoted(it)));
         format!(
             "kind: VirtualHost\nname: serve\n{nodes}listeners: [serve]\ndomains: [{domains}]\n\
              routes:\n  - {}\n",

@@ -9,7 +9,7 @@ use crate::matching::conditions::PathCondition;
 ///
 /// The route index finds those that no request can match. This adds the routes after a catch-all
 /// such as `path_prefix: /` or `path_regex: /api/.*`, which at most `OPTIONS *` can reach.
-pub(super) fn shadowed_routes(host: &VirtualHost) -> BTreeMap<usize, usize> {
+pub(crate) fn shadowed_routes(host: &VirtualHost) -> BTreeMap<usize, usize> {
     let mut shadowed = BTreeMap::from_iter(host.unreachable());
     let mut catch_alls = HashMap::<&str, usize>::new();
     for (index, (conditions, route)) in host.routes().enumerate() {

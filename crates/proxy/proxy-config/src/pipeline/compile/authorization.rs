@@ -208,7 +208,7 @@ fn deny_without_allow(
 }
 
 /// A Service that has a segment's labels, but is outside of the namespace that the segment implies.
-fn excluded_member(set: &ConfigSet, resource: &Resource) -> Option<Diagnostic> {
+pub(super) fn excluded_member(set: &ConfigSet, resource: &Resource) -> Option<Diagnostic> {
     let Spec::Segment(spec) = &resource.spec else {
         return None;
     };

@@ -15,7 +15,7 @@ use crate::pipeline::set::ConfigSet;
 impl Validated {
     /// An error for each virtual host that asks for credentials in plain text although it is served
     /// over TLS, unless it did so in `older`. Only admission checks this, so stored config still loads.
-    pub fn plain_text_logins_since(&self, older: &Self) -> Vec<Diagnostic> {
+    pub(super) fn plain_text_logins_since(&self, older: &Self) -> Vec<Diagnostic> {
         let (before, after) = (older.resources(), self.resources());
         let mut changed = BTreeSet::from_iter(after.changed_since(before));
         if changed.iter().any(|id| id.kind == Kind::Listener) {

@@ -69,10 +69,28 @@ fn a_listener_or_a_cluster_that_would_lose_a_protection_serves_nothing() {
 }
 
 #[test]
+fn a_listener_closes_beside_its_twin_and_keeps_serving_under_narrower_trust() {
+    let twins = "[{kind: Listener, name: web, bind: ':80', protocol: http, nodes: [n1]},
+        {kind: Listener, name: twin, bind: ':80', protocol: http, nodes: [n2]},
+        {kind: VirtualHost, name: own, listeners: [twin], domains: [a.test], routes: [to: app]},
+        {kind: Defaults, trusted_proxies: [10.0.0.0/8]}]";
+    let earlier = with(&set(OPEN), twins);
+    let change = "[{kind: Listener, name: twin, bind: '127.0.0.1:80', protocol: http, nodes: [n2]},
+        {kind: Defaults, trusted_proxies: [10.1.0.0/16]}]";
+    let quarantined = with(&earlier, change);
+    let closed = closed_fallback(&earlier, &quarantined);
+    validate_config(&closed).unwrap();
+    assert_eq!(opened(&quarantined, &closed), []);
+    assert!(is_served(&closed, "/") && closed.of_kind(Kind::Listener).count() == 2);
+}
+
+#[test]
 fn calls_between_services_keep_the_newer_policy() {
     for change in [
         "{kind: Authorization, name: pay, service: pay, allow: [{from: [edge]}]}",
         "{kind: Defaults, authorization: {default: deny}}",
+        "[{kind: Service, name: new}, {kind: Authorization, name: new, service: new}, \
+         {kind: Authorization, name: pay, service: pay, allow: [{from: [new]}]}]",
     ] {
         assert_eq!(opened(&with(&set(OPEN), change), &fallback(change)), []);
     }

@@ -21,6 +21,7 @@ use crate::http::request::record::RequestRecord;
 use crate::net::timer::earlier;
 use crate::outbound::callee::Callee;
 use crate::outbound::egress::EgressError;
+use crate::protocol::lookalikes::X_SKEIN_CALLER;
 use crate::protocol::message::RequestHead;
 use crate::stats::counters::GaugeGuard;
 
@@ -158,8 +159,13 @@ impl Http1Connection {
                 self.info.listener.drain_deadline(),
             )
         };
+        // Some reverse proxies put their client's `Host` into the URL, and pass on its headers.
+        let names = || self.head.headers.iter().map(|(name, _)| name.as_str());
+        let is_relayed = names().any(|it| it.eq_ignore_ascii_case(X_SKEIN_CALLER));
+        let is_forwarded = is_relayed || names().any(is_forwarded_header);
         let resolving = listener.options.egress.resolve(&origin.host, origin.port);
         let (callee, error) = match self.timer.until(deadline, resolving).await {
+            Ok(Ok(_)) if is_relayed => (None, OutboundError::RelayedToOutside),
             Ok(Ok(addresses)) => return Ok(Resolved::Outside(origin, addresses)),
             Ok(Err(EgressError::Unresolved)) => (
                 Callee::of_short_host(&origin.host, &caller.namespace),
@@ -175,17 +181,11 @@ impl Http1Connection {
         let services = &routing.config.services;
         let service = callee.and_then(|it| DialledService::by_proxy(services, it, origin.port));
         let service = service.ok_or(ReplyReason::Outbound(error))?;
-        // Some reverse proxies put their client's `Host` into the URL. The edge keeps hosts under
-        // `.skein` from them, but cannot recognize these.
-        match self
-            .head
-            .headers
-            .iter()
-            .any(|(it, _)| is_forwarded_header(it.as_str()))
-        {
-            true => Err(ReplyReason::Outbound(OutboundError::ForwardedShortName)),
-            false => Ok(Resolved::Service(service)),
+        // The edge keeps hosts under `.skein` from reverse proxies, but cannot recognize these.
+        if is_forwarded {
+            return Err(ReplyReason::Outbound(OutboundError::ForwardedShortName));
         }
+        Ok(Resolved::Service(service))
     }
 
     /// Serves one request as if the client had dialled `service`.

@@ -94,6 +94,8 @@ pub(crate) enum OutboundError {
     UnknownPort,
     /// A request that has passed a reverse proxy names a service by a host outside `.skein`.
     ForwardedShortName,
+    /// A service passes on a request that it has received, so its caller may have chosen the host.
+    RelayedToOutside,
     /// An HTTP request names a TCP service.
     TcpService,
     /// A host outside the mesh has no address.
@@ -233,6 +235,8 @@ impl OutboundError {
             Self::UnknownPort => (404, NoRoute, "destination_not_found", Rejection::UnknownPort.details()),
             Self::ForwardedShortName => (403, FilterDenied, "http_request_denied",
                 "a request with forwarded headers must call a service by its name under .skein"),
+            Self::RelayedToOutside => (403, FilterDenied, "http_request_denied",
+                "a request with x-skein-caller cannot leave the mesh through http_proxy; remove that header, or add the host to no_proxy"),
             Self::TcpService => (404, NoRoute, "destination_not_found",
                 "this is a TCP service; dial its address or use CONNECT"),
             Self::UnresolvedHost => (503, UpstreamConnectFailure, "dns_error",

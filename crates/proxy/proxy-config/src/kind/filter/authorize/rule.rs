@@ -164,7 +164,7 @@ impl RuleSpec {
         }
     }
 
-    fn request_conditions(&self) -> MatchSpec {
+    pub(crate) fn request_conditions(&self) -> MatchSpec {
         MatchSpec {
             path_prefix: self.path_prefix.clone(),
             path: self.path.clone(),

@@ -109,6 +109,16 @@ impl VirtualHost {
     }
 }
 
+impl Route {
+    /// Whether it has an access check of its own that `other`, which serves content, lacks.
+    pub(crate) fn checks_more_than(&self, other: &Self) -> bool {
+        let is_missed = |filter: &Arc<FilterConfig>| {
+            checks_access(filter) && other.filters.chain(&[]).all(|it| it.kind != filter.kind)
+        };
+        other.action.status().is_none() && (denies(self) || self.filters.own.iter().any(is_missed))
+    }
+}
+
 /// A request, and the path condition of its route.
 struct Spelling<'a> {
     request: &'a RequestView<'a>,
