@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 180
     # The checks install Debian's packages, create namespaces as root, and keep their data in /dev/shm.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --shm-size 4g
     steps:
       - uses: actions/checkout@v5

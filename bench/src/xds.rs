@@ -213,17 +213,19 @@ impl Names {
 impl Client {
     fn new(number: usize, events: mpsc::Sender<Received>) -> Self {
         use envoy_types::pb::google::protobuf::{Struct, Value, value::Kind};
-        let one_field = |name: &str, kind| Struct {
-            fields: [(name.to_owned(), Value { kind: Some(kind) })].into(),
+        let one_field = |name: &str, kind| {
+            let (mut fields, mut value) = (Struct::default(), Value::default());
+            value.kind = Some(kind);
+            fields.fields.insert(name.to_owned(), value);
+            fields
         };
         let labels = one_field("proxy", Kind::StringValue("envoy".into()));
+        let mut node = Node::default();
+        node.id = format!("bench-{number}");
+        node.metadata = Some(one_field("labels", Kind::StructValue(labels)));
+        node.user_agent_name = "envoy".into();
         Self {
-            node: Node {
-                id: format!("bench-{number}"),
-                metadata: Some(one_field("labels", Kind::StructValue(labels))),
-                user_agent_name: "envoy".into(),
-                ..Node::default()
-            },
+            node,
             events,
             clusters: Names::default(),
             routes: Names::default(),
@@ -237,13 +239,14 @@ impl Client {
     async fn run_state_of_the_world(mut self, channel: Channel) -> anyhow::Result<()> {
         let (requests, queue) = first_request().await?;
         let mut node = Some(self.node.clone());
-        let queue = queue.map(move |request| DiscoveryRequest {
-            node: node.take(),
-            type_url: request.type_url,
-            resource_names: request.names,
-            response_nonce: request.nonce,
-            version_info: request.version,
-            ..Default::default()
+        let queue = queue.map(move |request| {
+            let mut message = DiscoveryRequest::default();
+            message.node = node.take();
+            message.type_url = request.type_url;
+            message.resource_names = request.names;
+            message.response_nonce = request.nonce;
+            message.version_info = request.version;
+            message
         });
         let mut client = AggregatedDiscoveryServiceClient::new(channel);
         let mut responses = client
@@ -263,12 +266,13 @@ impl Client {
     async fn run_delta(mut self, channel: Channel) -> anyhow::Result<()> {
         let (requests, queue) = first_request().await?;
         let mut node = Some(self.node.clone());
-        let queue = queue.map(move |request| DeltaDiscoveryRequest {
-            node: node.take(),
-            type_url: request.type_url,
-            resource_names_subscribe: request.added,
-            response_nonce: request.nonce,
-            ..Default::default()
+        let queue = queue.map(move |request| {
+            let mut message = DeltaDiscoveryRequest::default();
+            message.node = node.take();
+            message.type_url = request.type_url;
+            message.resource_names_subscribe = request.added;
+            message.response_nonce = request.nonce;
+            message
         });
         let mut client = AggregatedDiscoveryServiceClient::new(channel);
         let mut responses = client.delta_aggregated_resources(queue).await?.into_inner();

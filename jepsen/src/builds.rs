@@ -137,7 +137,7 @@ impl Build {
 
     fn sha256(&self) -> &str {
         self.sha256.get_or_init(|| match std::fs::read(&self.path) {
-            Ok(bytes) => format!("{:x}", Sha256::digest(bytes)),
+            Ok(bytes) => data_encoding::HEXLOWER.encode(&Sha256::digest(bytes)),
             Err(error) => format!("unknown: {error}"),
         })
     }

@@ -35,6 +35,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
+// Only its features are needed.
+use shared_features as _;
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;

@@ -60,7 +60,7 @@ async fn repeat<F: Future<Output = Outcome>>(job: impl Fn() -> F) {
 }
 
 async fn write(client: &Client, worker: &str) {
-    for number in 1_u64.. {
+    for number in 1..=u64::MAX {
         let key = format!("/app/writes/{worker}/{number}");
         match client.keys().put(key, "value").await {
             Ok(_) => println!("{worker} write {number}"),

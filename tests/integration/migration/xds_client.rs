@@ -66,10 +66,8 @@ impl XdsClient {
     pub(super) fn connect_grpc(address: SocketAddr, host: &str, labels: &[(&str, &str)]) -> Self {
         let mut state = State::default();
         state.request(ResourceType::Listener).resource_names = vec![host.to_owned()];
-        let node = core::Node {
-            user_agent_name: "gRPC Go".to_owned(),
-            ..node(host, labels)
-        };
+        let mut node = node(host, labels);
+        node.user_agent_name = "gRPC Go".to_owned();
         Self::start(address, Dialer::plain(), node, state)
     }
 
@@ -165,12 +163,11 @@ async fn follow(
 
 impl State {
     fn request(&mut self, kind: ResourceType) -> &mut DiscoveryRequest {
-        self.requests
-            .entry(kind)
-            .or_insert_with(|| DiscoveryRequest {
+        self.requests.entry(kind).or_insert_with(|| {
+            testkit::message!(DiscoveryRequest {
                 type_url: kind.type_url().to_owned(),
-                ..DiscoveryRequest::default()
             })
+        })
     }
 
     /// Returns the changed subscriptions, and then the ACK or NACK.
@@ -183,10 +180,9 @@ impl State {
         self.request(kind).response_nonce = response.nonce;
         if resources.iter().any(|it| contains(it, POISON)) {
             let mut nack = self.request(kind).clone();
-            nack.error_detail = Some(rpc::Status {
+            nack.error_detail = Some(testkit::message!(rpc::Status {
                 message: "found \x1b[31mpoison".to_owned(),
-                ..rpc::Status::default()
-            });
+            }));
             return vec![nack];
         }
         self.request(kind).version_info = response.version_info;
@@ -273,19 +269,23 @@ fn healthy(assignment: ClusterLoadAssignment) -> BTreeSet<SocketAddr> {
 }
 
 fn node(id: &str, labels: &[(&str, &str)]) -> core::Node {
-    let field = |name: &str, kind| (name.to_owned(), Value { kind: Some(kind) });
-    let label = |(key, value): &(&str, &str)| field(key, Kind::StringValue((*value).to_owned()));
-    let labels = Struct {
-        fields: labels.iter().map(label).collect(),
+    let field = |name: &str, kind| {
+        (
+            name.to_owned(),
+            testkit::message!(Value { kind: Some(kind) }),
+        )
     };
-    core::Node {
+    let label = |(key, value): &(&str, &str)| field(key, Kind::StringValue((*value).to_owned()));
+    let labels = testkit::message!(Struct {
+        fields: labels.iter().map(label).collect(),
+    });
+    testkit::message!(core::Node {
         id: id.to_owned(),
         user_agent_name: "envoy".to_owned(),
-        metadata: Some(Struct {
+        metadata: Some(testkit::message!(Struct {
             fields: [field("labels", Kind::StructValue(labels))].into(),
-        }),
-        ..core::Node::default()
-    }
+        })),
+    })
 }
 
 fn decode<M: Message + Default>(bytes: &[u8]) -> M {

@@ -332,8 +332,8 @@ fn a_node_that_lost_its_data_keys_gets_them_again() {
     until("both serve TLS again", || {
         serves_tls(&mesh, third, leader) && serves_tls(&mesh, third, other)
     });
-    for index in 0..3 {
-        let kept = std::fs::read_to_string(mesh.nodes[index].data.join("data-keys"));
+    for node in &mesh.nodes[..3] {
+        let kept = std::fs::read_to_string(node.data.join("data-keys"));
         assert!(
             kept.expect("read")
                 .contains(made.lines().last().expect("a key"))

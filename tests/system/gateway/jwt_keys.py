@@ -3,7 +3,7 @@
 # area: proxy
 # summary: Tokens from PyJWT and jose against HMAC secrets, PEM keys and certificates, on an agent
 # needs: root ip unshare openssl node python:jwt=pip:PyJWT==2.* python:cryptography=pip:cryptography
-# needs: node:jose=npm:jose@5
+# needs: node:jose=npm:jose@6
 """Checks `jwks.hmac` and `jwks.pem`. https_proxy.py checks `jwks.discover`."""
 
 import base64

@@ -31,7 +31,7 @@ SOURCES = {
     "kube-apiserver": "conda:kubernetes-server",
     "named": "apt:bind9-dnsutils,deb:bind9",
     "nft": "apt:nftables",
-    "node": "apt:nodejs",
+    "node": "conda:nodejs=26",
     "nsenter": "apt:util-linux",
     "nsupdate": "apt:bind9-dnsutils",
     "openssl": "apt:openssl",
@@ -135,7 +135,8 @@ def _pip(packages: list[str]) -> None:
 
 def _npm(packages: list[str]) -> None:
     if not shutil.which("npm"):
-        _apt(["npm"])
+        _conda(["nodejs=26"])
+        os.environ["PATH"] += f":{TOOLS}/conda/nodejs/bin"
     _run("npm", "install", "--ignore-scripts", "--prefix", NODE_MODULES.parent, *packages)
 
 

@@ -10,6 +10,7 @@
 mod ca;
 pub mod clock;
 pub mod machine;
+mod message;
 mod scratch;
 mod seeds;
 mod skip;

@@ -321,14 +321,14 @@ mod tests {
     #[test]
     fn errors_go_to_standard_error_as_text_or_one_json_line() {
         let mut notes = Vec::new();
-        Output::new(Format::Text, io::sink(), &mut notes).finish(Err(refused()));
+        let _exit_code = Output::new(Format::Text, io::sink(), &mut notes).finish(Err(refused()));
         assert_eq!(
             String::from_utf8(notes).unwrap(),
             "skein: config refused; nothing was changed\n  a.yaml:3:1: Listener edge: bind: bad; good\n"
         );
 
         let mut notes = Vec::new();
-        Output::new(Format::Json, io::sink(), &mut notes).finish(Err(refused()));
+        let _exit_code = Output::new(Format::Json, io::sink(), &mut notes).finish(Err(refused()));
         let line: serde_json::Value = serde_json::from_slice(&notes).unwrap();
         let diagnostics = serde_json::json!([{
             "text": "a.yaml:3:1: Listener edge: bind: bad; good",
@@ -367,7 +367,7 @@ mod tests {
         output.note("a");
         output.note("b");
         output.step("c");
-        output.finish(Ok(()));
+        let _exit_code = output.finish(Ok(()));
         drop(output);
         let expected = "\r\x1b[Kgrößer als die \r\x1b[Ka\nb\n\r\x1b[Kc\r\x1b[K";
         assert_eq!(String::from_utf8(notes).unwrap(), expected);

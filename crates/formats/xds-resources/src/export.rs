@@ -193,7 +193,7 @@ fn health_check(probe: &HealthCheck, members: &[Member<'_>]) -> Value {
     let kind = match &probe.kind {
         HealthCheckKind::Http { path, host: own } => {
             let statuses = match &*probe.healthy_statuses {
-                [] => &[200..=299],
+                [] => std::slice::from_ref(&(200..=299)),
                 listed => listed,
             };
             let statuses = statuses.iter();

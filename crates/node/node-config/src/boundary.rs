@@ -23,7 +23,7 @@ pub(crate) fn check(
     let ids = after.resources().changed_since(before.resources());
     let versions = ids.filter_map(|id| {
         let [old, new] = [before, after].map(|it| it.resources().resource(&id));
-        Some((&**new?, old.map(|it| &**it))).filter(|_| old != new)
+        (old != new).then_some((&**new?, old.map(|it| &**it)))
     });
     let changed = Vec::from_iter(versions);
     let mut errors = Vec::new();

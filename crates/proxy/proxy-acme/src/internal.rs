@@ -38,7 +38,7 @@ impl InternalRoot {
     /// # Errors
     /// Signing fails.
     pub fn generate(key: &CertificateKey, now: u64) -> Result<Self, Error> {
-        let digest = format!("{:x}", Sha256::digest(key.0.public_key_raw()));
+        let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(key.0.public_key_raw()));
         let name = format!("Skein internal root {}", &digest[..16]);
         let mut parameters = root_parameters(&name);
         set_validity(&mut parameters, now, ROOT_LIFETIME)?;

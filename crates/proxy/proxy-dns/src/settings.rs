@@ -127,7 +127,7 @@ impl Settings {
         let is_top_level = dots == 0 && self.no_tld_query && !self.search.is_empty();
         let (first, last) = match dots >= self.ndots {
             true => (Some(as_is), None),
-            false => (None, Some(as_is).filter(|_| !is_top_level)),
+            false => (None, (!is_top_level).then_some(as_is)),
         };
         for candidate in first.into_iter().chain(searched).chain(last) {
             if candidates.iter().all(|known| known.name != candidate.name) {

@@ -23,7 +23,7 @@ impl Permits {
     /// `None` if all permits are in use.
     pub(crate) fn try_acquire(&self) -> Option<Permit> {
         let increment = |count| (count < self.max).then(|| count + 1);
-        let acquired = (self.in_use).fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment);
+        let acquired = (self.in_use).try_update(Ordering::Relaxed, Ordering::Relaxed, increment);
         acquired.is_ok().then(|| Permit(self.in_use.clone()))
     }
 

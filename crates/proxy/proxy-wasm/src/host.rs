@@ -138,7 +138,7 @@ impl Host {
         let bytes = self.source.load(sha256).map_err(|error| {
             LoadError::new(format_args!("its module is not available: {error}"))
         })?;
-        if format!("{:x}", Sha256::digest(&bytes)) != sha256 {
+        if data_encoding::HEXLOWER.encode(&Sha256::digest(&bytes)) != sha256 {
             return Err(LoadError::new("its module does not match its digest"));
         }
         Module::compile(&bytes)

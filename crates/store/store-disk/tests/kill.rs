@@ -183,7 +183,7 @@ fn rows_writer() {
     };
     let (mut backend, loaded) = Backend::open(&DataDir::open(dir).unwrap()).unwrap();
     let first = loaded.applied.map_or(0, |applied| number(&applied)) + 1;
-    for at in first.. {
+    for at in first..=u64::MAX {
         backend.write(batch(at)).unwrap();
         if at % 50 == 0 {
             println!("report {at}");

@@ -49,7 +49,7 @@ async function write(store, order, deadline) {
       return await store().put(`/shop/orders/${order}`).value(order).options({ deadline });
     } catch (error) {
       if (!(error instanceof GRPCUnavailableError)) throw error;
-      if (Date.now() > deadline) throw new Error(`timed out: ${error.message}`);
+      if (Date.now() > deadline) throw new Error(`timed out: ${error.message}`, { cause: error });
       await sleep(250);
     }
   }

@@ -45,7 +45,7 @@ pub fn report_restored(output: &mut Output<'_>) {
 
 /// Reports an error that does not end the command.
 pub fn report_retry(error: &CommandError, output: &mut Output<'_>) {
-    output.finish(Err(CommandError::new(
+    let _exit_code = output.finish(Err(CommandError::new(
         error.kind,
         format!("{error}; retrying"),
     )));

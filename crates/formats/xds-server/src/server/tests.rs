@@ -92,20 +92,16 @@ fn snapshot(revision: i64) -> Arc<Snapshot> {
 }
 
 fn request(id: &str) -> DiscoveryRequest {
-    DiscoveryRequest {
-        node: Some(Node {
-            id: id.into(),
-            ..Default::default()
-        }),
+    testkit::message!(DiscoveryRequest {
+        node: Some(testkit::message!(Node { id: id.into() })),
         type_url: Secret.type_url().into(),
         resource_names: vec!["key".into()],
-        ..Default::default()
-    }
+    })
 }
 
 fn one_field(name: &str, kind: Kind) -> Struct {
-    let fields = HashMap::from([(name.into(), Value { kind: Some(kind) })]);
-    Struct { fields }
+    let fields = HashMap::from([(name.into(), testkit::message!(Value { kind: Some(kind) }))]);
+    testkit::message!(Struct { fields })
 }
 
 #[tokio::test]
@@ -132,10 +128,9 @@ async fn a_client_is_listed_with_its_nack_until_its_stream_ends() {
 
     let mut nack = request("");
     nack.response_nonce = response.nonce;
-    nack.error_detail = Some(ErrorDetail {
+    nack.error_detail = Some(testkit::message!(ErrorDetail {
         message: format!("bad\n\x1b[2J{}", "é".repeat(2_000)),
-        ..Default::default()
-    });
+    }));
     requests.send(nack).await.unwrap();
     fixture.snapshots.send(snapshot(6)).unwrap();
     let response = responses.message().await.unwrap().unwrap();
@@ -171,31 +166,31 @@ async fn a_client_is_listed_with_its_nack_until_its_stream_ends() {
 
 #[tokio::test]
 async fn a_delta_client_is_listed_with_its_build_zone_and_nack() {
-    let version = SemanticVersion {
+    let version = testkit::message!(SemanticVersion {
         major_number: 1,
         minor_number: 35,
         patch: 2,
-    };
-    let build = BuildVersion {
+    });
+    let build = testkit::message!(BuildVersion {
         version: Some(version),
         metadata: None,
-    };
-    let node = Node {
+    });
+    let node = testkit::message!(Node {
         id: "edge-1".into(),
         cluster: "unused".into(),
-        locality: Some(Locality {
+        locality: Some(testkit::message!(Locality {
             region: "eu".into(),
             zone: "eu-1".into(),
             sub_zone: "rack".into(),
-        }),
+        })),
         user_agent_version_type: Some(UserAgentVersionType::UserAgentBuildVersion(build)),
-        ..Default::default()
-    };
-    let subscribe = |name: &str| DeltaDiscoveryRequest {
-        node: Some(node.clone()),
-        type_url: Secret.type_url().into(),
-        resource_names_subscribe: vec![name.into()],
-        ..Default::default()
+    });
+    let subscribe = |name: &str| {
+        testkit::message!(DeltaDiscoveryRequest {
+            node: Some(node.clone()),
+            type_url: Secret.type_url().into(),
+            resource_names_subscribe: vec![name.into()],
+        })
     };
     let mut fixture = Fixture::new(true);
     let (requests, receiver) = mpsc::channel(4);
@@ -213,10 +208,9 @@ async fn a_delta_client_is_listed_with_its_build_zone_and_nack() {
 
     let mut nack = subscribe("other");
     nack.response_nonce = response.nonce;
-    nack.error_detail = Some(ErrorDetail {
+    nack.error_detail = Some(testkit::message!(ErrorDetail {
         message: "bad".into(),
-        ..Default::default()
-    });
+    }));
     requests.send(nack).await.unwrap();
     responses.message().await.unwrap().unwrap();
     let client = fixture.server.clients().remove(0);
@@ -236,12 +230,11 @@ async fn a_delta_client_is_listed_with_its_build_zone_and_nack() {
 
 #[tokio::test]
 async fn a_delta_version_is_valid_on_another_node() {
-    let mut request = DeltaDiscoveryRequest {
+    let mut request = testkit::message!(DeltaDiscoveryRequest {
         node: request("edge-1").node,
         type_url: Secret.type_url().into(),
         resource_names_subscribe: vec!["key".into(), "other".into()],
-        ..Default::default()
-    };
+    });
     for expected in [1, 0] {
         let mut fixture = Fixture::new(true);
         let call = fixture

@@ -17,7 +17,7 @@
 //! A beacon reaches a node that has other keys. It gets no response, and its receiver authenticates
 //! the payload.
 
-use chacha20poly1305::{AeadInPlace, Tag, XNonce};
+use chacha20poly1305::{AeadInOut, Tag, XNonce};
 
 use crate::crypto::keys::{Key, KeyId, KeyRing};
 
@@ -104,7 +104,7 @@ pub(crate) fn seal(key: &Key, nonce: Nonce, plain: &[&[u8]], out: &mut Vec<u8>) 
     let (header, text) = out.split_at_mut(HEADER);
     let tag = key
         .cipher
-        .encrypt_in_place_detached(&XNonce::from(nonce), header, text)
+        .encrypt_inout_detached(&XNonce::from(nonce), header, text.into())
         .expect("a datagram is far below the cipher's limit");
     out.extend_from_slice(&tag);
 }
@@ -143,14 +143,15 @@ pub(crate) fn open<'a>(
     let (header, rest) = datagram
         .split_at_mut_checked(HEADER)
         .ok_or(OpenError::Forged)?;
-    let at = rest.len().checked_sub(TAG).ok_or(OpenError::Forged)?;
-    let (text, tag) = rest.split_at_mut(at);
+    let (text, tag) = rest
+        .split_last_chunk_mut::<TAG>()
+        .ok_or(OpenError::Forged)?;
     key.cipher
-        .decrypt_in_place_detached(
+        .decrypt_inout_detached(
             &XNonce::from(nonce.to_bytes()),
             header,
-            text,
-            Tag::from_slice(tag),
+            text.into(),
+            &Tag::from(*tag),
         )
         .map_err(|_| OpenError::Forged)?;
     Ok(text)

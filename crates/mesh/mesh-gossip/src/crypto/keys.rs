@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
-use chacha20poly1305::{AeadInPlace, Key as KeyBytes, KeyInit, XChaCha20Poly1305, XNonce};
+use chacha20poly1305::{AeadInOut, Key as KeyBytes, KeyInit, XChaCha20Poly1305, XNonce};
 use data_encoding::HEXLOWER_PERMISSIVE;
 
 const KEY_BYTES: usize = 32;
@@ -40,7 +40,11 @@ impl Key {
         // The id is the tag of an empty message, which reveals nothing about the key. No datagram
         // uses this nonce: its last eight bytes are a counter that never gets that high.
         let tag = cipher
-            .encrypt_in_place_detached(&XNonce::from([0xff; 24]), b"skein gossip key id", &mut [])
+            .encrypt_inout_detached(
+                &XNonce::from([0xff; 24]),
+                b"skein gossip key id",
+                [].as_mut_slice().into(),
+            )
             .expect("an empty message is within the cipher's limit");
         Self {
             id: KeyId([tag[0], tag[1], tag[2], tag[3]]),
@@ -185,7 +189,7 @@ impl KeyRing {
         let mut secret = [0; 16];
         self.primary()
             .cipher
-            .encrypt_in_place_detached(&XNonce::from([0xfe; 24]), &[], &mut secret)
+            .encrypt_inout_detached(&XNonce::from([0xfe; 24]), &[], secret.as_mut_slice().into())
             .expect("16 bytes are within the cipher's limit");
         secret
     }

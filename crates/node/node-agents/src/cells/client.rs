@@ -129,7 +129,7 @@ impl Client {
             for host in &update.hosts {
                 let mut reports = ClusterMap::default();
                 wire::apply_reports(&mut reports, &host.reports, now);
-                let reports = Some(reports).filter(|_| !host.is_down);
+                let reports = (!host.is_down).then_some(reports);
                 hosts.extend(host.name.parse().ok().map(|name| (name, reports)));
             }
         });

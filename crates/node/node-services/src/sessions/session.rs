@@ -214,11 +214,11 @@ impl Session {
                 peer.clone(),
             ));
             drop(opening);
-            Ok(self.host(grant, &peer, None, settings).await)
+            match self.host(grant, &peer, None, settings).await {}
         };
         let refusal = tokio::select! {
             _ = driver.run(&mut channel) => None,
-            result = grant.while_permitted(Box::pin(work)) => result.err(),
+            result = grant.while_permitted::<Infallible>(Box::pin(work)) => result.err(),
         };
         if refusal.is_none() {
             drop(timeout(CLOSE_DELAY, driver.run(&mut channel)).await);

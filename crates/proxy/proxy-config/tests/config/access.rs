@@ -364,7 +364,7 @@ fn another_form_of_a_field_of_the_defaults_removes_its_parts() {
     let defaults = |value: &str| set(&format!("{{kind: Defaults, access_log: {value}}}"));
     let rows = opened(
         &defaults("{when: [errors]}"),
-        &defaults("[{path: /var/log/a}]"),
+        &defaults("[{path: /var/log/a.log}]"),
     );
     assert_eq!(
         Vec::from_iter(rows.iter().map(|it| &it.subject)),

@@ -126,14 +126,10 @@ fn grpc_body(body: impl Into<Bytes>) -> CallResult {
 }
 
 fn grpc_message(code: i32, http_response: Option<HttpResponse>) -> Vec<u8> {
-    let message = CheckResponse {
-        status: Some(Status {
-            code,
-            ..Status::default()
-        }),
+    let message = testkit::message!(CheckResponse {
+        status: Some(testkit::message!(Status { code })),
         http_response,
-        ..CheckResponse::default()
-    };
+    });
     message.encode_to_vec()
 }
 
@@ -143,30 +139,26 @@ fn grpc_response(code: i32, http_response: Option<HttpResponse>) -> CallResult {
 }
 
 fn grpc_ok(headers: Vec<HeaderValueOption>) -> CallResult {
-    let ok = OkHttpResponse {
-        headers,
-        ..OkHttpResponse::default()
-    };
+    let ok = testkit::message!(OkHttpResponse { headers });
     grpc_response(0, Some(HttpResponse::OkResponse(ok)))
 }
 
 fn option(name: &str, value: &str) -> HeaderValueOption {
-    HeaderValueOption {
-        header: Some(proto::HeaderValue {
+    testkit::message!(HeaderValueOption {
+        header: Some(testkit::message!(proto::HeaderValue {
             key: name.into(),
             value: value.into(),
             raw_value: Vec::new(),
-        }),
-        ..HeaderValueOption::default()
-    }
+        })),
+    })
 }
 
 fn denied(code: i32) -> DeniedHttpResponse {
-    DeniedHttpResponse {
-        status: Some(HttpStatus { code }),
+    testkit::message!(DeniedHttpResponse {
+        status: Some(testkit::message!(HttpStatus { code })),
         headers: vec![option("a", "1"), option("a", "2"), option("in valid", "")],
         body: "page".into(),
-    }
+    })
 }
 
 #[tokio::test]
@@ -470,11 +462,10 @@ async fn a_grpc_check_describes_the_client_and_the_request() {
         (source, "192.0.2.1", 50_000),
         (destination, "127.0.0.1", 8080),
     ] {
-        let socket = proto::SocketAddress {
+        let socket = testkit::message!(proto::SocketAddress {
             address: ip.into(),
             port_specifier: Some(proto::socket_address::PortSpecifier::PortValue(port)),
-            ..Default::default()
-        };
+        });
         let expected = proto::address::Address::SocketAddress(socket);
         assert_eq!(peer.address.unwrap().address, Some(expected));
     }
@@ -518,16 +509,16 @@ async fn a_grpc_approval_follows_its_append_actions() {
         (None, OverwriteIfExists, "new", "new", false),
     ] {
         #[expect(deprecated, reason = "most services still use it")]
-        let options = ["have", "lack"].map(|name| HeaderValueOption {
-            append: append.map(|value| BoolValue { value }),
-            append_action: action.into(),
-            ..option(name, "new")
+        let options = ["have", "lack"].map(|name| {
+            let mut option = option(name, "new");
+            option.append = append.map(|value| testkit::message!(BoolValue { value }));
+            option.append_action = action.into();
+            option
         });
-        let ok = HttpResponse::OkResponse(OkHttpResponse {
+        let ok = HttpResponse::OkResponse(testkit::message!(OkHttpResponse {
             headers: options.to_vec(),
             response_headers_to_add: options.to_vec(),
-            ..OkHttpResponse::default()
-        });
+        }));
         let request = get(&[("have", "client")]);
         let checked = check("protocol: grpc", request, grpc_response(0, Some(ok))).await;
         for (headers, expected) in [
@@ -547,20 +538,19 @@ async fn a_grpc_approval_follows_its_append_actions() {
 
 #[tokio::test]
 async fn a_grpc_approval_edits_the_target_and_removes_headers() {
-    let ok = HttpResponse::OkResponse(OkHttpResponse {
+    let ok = HttpResponse::OkResponse(testkit::message!(OkHttpResponse {
         headers: vec![
             option("x-user", "ann"),
             option("Host", "other.test"),
             option("content-length", "9"),
         ],
         headers_to_remove: vec!["Authorization".into(), ":path".into()],
-        query_parameters_to_set: vec![QueryParameter {
+        query_parameters_to_set: vec![testkit::message!(QueryParameter {
             key: "c".into(),
             value: "2".into(),
-        }],
+        })],
         query_parameters_to_remove: vec!["b".into()],
-        ..OkHttpResponse::default()
-    });
+    }));
     let request = get(&[("authorization", "token"), ("x_user", "forged")]);
     let checked = check("protocol: grpc", request, grpc_response(0, Some(ok))).await;
     let request = checked.request;

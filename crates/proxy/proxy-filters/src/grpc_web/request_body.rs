@@ -25,7 +25,11 @@ impl TextDecoder {
         let (mut groups, partial) = text.split_at(text.len() - text.len() % 4);
         let mut output = Vec::with_capacity(groups.len() / 4 * 3);
         while !groups.is_empty() {
-            let padded = groups.chunks_exact(4).position(|group| group[3] == b'=');
+            let padded = groups
+                .as_chunks::<4>()
+                .0
+                .iter()
+                .position(|group| group[3] == b'=');
             let (piece, rest) = groups.split_at(padded.map_or(groups.len(), |it| (it + 1) * 4));
             BASE64_STANDARD.decode_vec(piece, &mut output).ok()?;
             groups = rest;

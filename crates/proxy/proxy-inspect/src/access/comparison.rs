@@ -468,7 +468,7 @@ fn bounds<'a>(old: Option<Way<'a>>, new: Way<'a>, labels: &[String]) -> String {
     for rule in new.chain().flat_map(Guard::rules) {
         digest.update(format!("{rule}\n"));
     }
-    format!("{:x}", digest.finalize())
+    data_encoding::HEXLOWER.encode(&digest.finalize())
 }
 
 fn other_domains(labels: &[String]) -> String {

@@ -261,7 +261,7 @@ impl ClusterShared {
     fn acquire(self: &Arc<Self>, resource: Resource, max: u32) -> Option<Permit> {
         let below = |now: u32| (now < max).then(|| now + 1);
         self.counter(resource)
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, below)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, below)
             .ok()?;
         Some(Permit {
             shared: self.clone(),

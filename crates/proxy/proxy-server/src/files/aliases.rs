@@ -14,7 +14,7 @@ use proxy_config::compiled::{Action, Candidate, Files, PathChange, Route, Router
 use proxy_config::filter::authorize::Rule;
 use proxy_config::filter::compress::Encoding;
 use proxy_config::filter::{FilterConfig, FilterKind};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::name::variant_suffix;
 
@@ -135,13 +135,13 @@ fn evades(rule: &Rule, path: &str, alias: &str) -> bool {
 
 /// The normalized paths that decode like `path`, or like it in lower case, because a file system
 /// may ignore case.
-fn spellings(path: &str) -> SmallVec<[Cow<'_, str>; 1]> {
+fn spellings(path: &str) -> SmallVec<Cow<'_, str>, 1> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte);
     if path
         .bytes()
         .all(|byte| is_plain(byte) && !byte.is_ascii_uppercase())
     {
-        return smallvec![path.into()];
+        return SmallVec::from([path.into()]);
     }
     let decoded = Vec::from_iter(percent_decode_str(path));
     let mut varied = Vec::new();

@@ -37,7 +37,7 @@ const OPEN_FILES_MAX: usize = 16_384;
 pub(crate) struct FileRequest {
     pub(crate) name: FileName,
     /// The variants that the client accepts, best first.
-    pub(crate) encodings: SmallVec<[Encoding; 3]>,
+    pub(crate) encodings: SmallVec<Encoding, 3>,
 }
 
 /// A file, or its precompressed variant (RFC 9110, 3.2).

@@ -163,8 +163,8 @@ async fn find(
 }
 
 /// The encodings among `offered` that the client accepts, best first.
-fn accepted(headers: &HeaderList, offered: &[Encoding]) -> SmallVec<[Encoding; 3]> {
-    let mut rest = SmallVec::<[Encoding; 3]>::from_slice(offered);
+fn accepted(headers: &HeaderList, offered: &[Encoding]) -> SmallVec<Encoding, 3> {
+    let mut rest = SmallVec::<Encoding, 3>::from(offered);
     let next = || {
         let best = choose_encoding(list_items(headers, &header::ACCEPT_ENCODING), &rest)?;
         rest.retain(|it| *it != best);

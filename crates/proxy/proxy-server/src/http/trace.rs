@@ -97,7 +97,7 @@ impl FinishedRequest<'_> {
         };
         let filters = record.filters.as_ref().map(|log| log.borrow());
         let reply = filters.as_ref().and_then(|log| log.reply.as_ref());
-        let flags: SmallVec<[_; 4]> = record.flags().map(ResponseFlag::code).collect();
+        let flags: SmallVec<_, 4> = record.flags().map(ResponseFlag::code).collect();
         let span = RequestSpan {
             exchange,
             client_address: &connection.client_ip(self.head).to_string(),

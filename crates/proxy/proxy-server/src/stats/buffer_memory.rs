@@ -34,7 +34,7 @@ impl BufferMemory {
         };
         let bytes = bytes as u64;
         let add = |used| Some(used + bytes).filter(|sum| *sum <= limit);
-        self.used.fetch_update(Relaxed, Relaxed, add).ok()?;
+        self.used.try_update(Relaxed, Relaxed, add).ok()?;
         Some(Reservation {
             memory: self.clone(),
             bytes,

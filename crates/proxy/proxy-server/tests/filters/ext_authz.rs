@@ -61,10 +61,9 @@ async fn grpc_decision(request: HttpRequest) -> Response<Body> {
             .set_body("no");
         HttpResponse::DeniedResponse(denied.build())
     };
-    let message = CheckResponse {
+    let message = testkit::message!(CheckResponse {
         http_response: Some(decision),
-        ..CheckResponse::default()
-    };
+    });
     let message = message.encode_to_vec();
     let framed = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
     let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);

@@ -102,9 +102,12 @@ async fn every_reader_of_a_request_sees_the_same_client() {
 #[tokio::test]
 async fn a_plugin_sees_the_peer_last() {
     let module = wat::parse_str(PLUGIN).unwrap();
-    let (digest, size) = (Sha256::digest(&module), module.len());
+    let (digest, size) = (
+        data_encoding::HEXLOWER.encode(&Sha256::digest(&module)),
+        module.len(),
+    );
     let yaml = with_filters("[{ wasm: { plugin: copy } }]")
-        + &format!("---\nkind: Plugin\nname: copy\nsha256: \"{digest:x}\"\nsize: {size}B");
+        + &format!("---\nkind: Plugin\nname: copy\nsha256: \"{digest}\"\nsize: {size}B");
     for (listener, expected) in [("untrusted_forwarded_headers: keep", BOTH), ("", PEER)] {
         let options = ProxyOptions {
             modules: Arc::new(Module(module.clone())),

@@ -34,8 +34,11 @@ async fn start_module(module: &[u8], upstream: Server, yaml: &str) -> Gateway {
         modules: Arc::new(OneModule(module.to_vec())),
         ..ProxyOptions::default()
     };
-    let (digest, size) = (Sha256::digest(module), module.len());
-    let plugin = format!("kind: Plugin\nname: showcase\nsha256: \"{digest:x}\"\nsize: {size}B");
+    let (digest, size) = (
+        data_encoding::HEXLOWER.encode(&Sha256::digest(module)),
+        module.len(),
+    );
+    let plugin = format!("kind: Plugin\nname: showcase\nsha256: \"{digest}\"\nsize: {size}B");
     Gateway::start_with(options, upstream, &format!("{plugin}\n---\n{yaml}")).await
 }
 

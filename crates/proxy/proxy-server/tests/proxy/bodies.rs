@@ -332,7 +332,7 @@ async fn a_connection_with_an_incomplete_request_is_not_reused() {
     let (responded, has_responded) = tokio::sync::watch::channel(false);
     let active = tokio::spawn(async move {
         let mut open = tokio::task::JoinSet::new();
-        for connection in 0.. {
+        for connection in 0..=usize::MAX {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut buffer = Vec::new();
             let head = read_head(&mut stream, &mut buffer).await.unwrap();

@@ -345,7 +345,7 @@ impl Backend {
         let address = listener.local_addr().unwrap();
         let task = tokio::spawn(async move {
             let mut connections = tokio::task::JoinSet::new();
-            for connection in 0.. {
+            for connection in 0..=usize::MAX {
                 let (stream, _) = listener.accept().await.unwrap();
                 stream.set_nodelay(true).unwrap();
                 connections.spawn(serve(stream, connection));

@@ -70,7 +70,7 @@ async fn streams_share_a_connection_and_are_logged_as_http2() {
 async fn echo() -> Backend {
     Backend::http(|seen| {
         let mut response = ok("");
-        response.truncate(0);
+        response.clear();
         response.extend(
             format!(
                 "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n",

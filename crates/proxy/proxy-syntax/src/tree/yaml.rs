@@ -134,29 +134,35 @@ impl Composer {
 
     fn take(&mut self, event: Event<'_>, position: Position) -> Result<(), SyntaxError> {
         match event {
-            Event::DocumentStart(..) => self.anchors.clear(),
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::DocumentStart { .. } => self.anchors.clear(),
+            Event::Scalar {
+                value: text,
+                style,
+                anchor_id,
+                tag,
+                ..
+            } => {
                 let style = scalar_style(style, tag.as_deref(), position);
                 let style = style.map_err(|error| self.without_secret_tag(error))?;
                 self.close(
                     Node::new(Value::Scalar(text.into(), style), position),
-                    anchor,
+                    anchor_id,
                 )?;
             }
-            Event::SequenceStart(_, anchor, tag) => {
+            Event::SequenceStart { anchor_id, tag, .. } => {
                 check_tag(tag.as_deref(), &["seq"], position)?;
-                self.start(Parts::List(Vec::new()), anchor, position)?;
+                self.start(Parts::List(Vec::new()), anchor_id, position)?;
             }
-            Event::MappingStart(_, anchor, tag) => {
+            Event::MappingStart { anchor_id, tag, .. } => {
                 check_tag(tag.as_deref(), &["map"], position)?;
                 let parts = Parts::Map {
                     entries: Vec::new(),
                     seen: HashSet::new(),
                     key: None,
                 };
-                self.start(parts, anchor, position)?;
+                self.start(parts, anchor_id, position)?;
             }
-            Event::SequenceEnd | Event::MappingEnd => {
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
                 let Some(Open {
                     parts,
                     position,
@@ -171,7 +177,9 @@ impl Composer {
                 };
                 self.close(Node::new(value, position), anchor)?;
             }
-            Event::Alias(anchor) => {
+            Event::Alias {
+                anchor_id: anchor, ..
+            } => {
                 let Some(node) = self.anchors.get(&anchor) else {
                     let text = "this alias refers to a value that contains it; write the value out";
                     return Err(SyntaxError::new(text, position));
@@ -289,7 +297,7 @@ fn scalar_style(
     match tag {
         Some(tag) if tag.core_suffix() == Some("str") => Ok(Style::Quoted),
         Some(_) => check_tag(tag, &["int", "float", "bool"], position).map(|()| Style::Plain),
-        None if style == ScalarStyle::Plain => Ok(Style::Plain),
+        None if matches!(style, ScalarStyle::Plain { .. }) => Ok(Style::Plain),
         None => Ok(Style::Quoted),
     }
 }

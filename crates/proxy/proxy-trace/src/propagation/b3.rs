@@ -36,18 +36,18 @@ pub(super) fn parse_single(value: &[u8]) -> Option<Received> {
     })
 }
 
-pub(super) fn format_single(span: &SpanContext, decision: Decision) -> SmallVec<[u8; 68]> {
-    let mut value = SmallVec::from_slice(unpadded(&trace_id_hex(span.trace_id)));
+pub(super) fn format_single(span: &SpanContext, decision: Decision) -> SmallVec<u8, 68> {
+    let mut value = SmallVec::from(unpadded(&trace_id_hex(span.trace_id)));
     value.push(b'-');
-    value.extend_from_slice(&span_id_hex(span.span_id));
-    value.extend_from_slice(match decision {
+    value.extend(&span_id_hex(span.span_id));
+    value.extend(match decision {
         Decision::Deny => b"-0",
         Decision::Accept => b"-1",
         Decision::Debug => b"-d",
     });
     if let Some(parent_id) = span.parent_id {
         value.push(b'-');
-        value.extend_from_slice(&span_id_hex(parent_id));
+        value.extend(&span_id_hex(parent_id));
     }
     value
 }

@@ -66,7 +66,7 @@ pub(super) fn has_valid_state(headers: &HeaderList) -> bool {
 
 /// Whether `list` is a valid `tracestate` with at least one member.
 pub(super) fn is_valid_state(list: &str) -> bool {
-    let mut keys = SmallVec::<[&str; MEMBERS_MAX]>::new();
+    let mut keys = SmallVec::<&str, MEMBERS_MAX>::new();
     let members = list.split(',').map(str::trim_ascii);
     for member in members.filter(|member| !member.is_empty()) {
         let Some((key, value)) = member.split_once('=') else {

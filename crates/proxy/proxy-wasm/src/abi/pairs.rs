@@ -40,7 +40,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Vec<Pair<'_>>> {
         texts = rest.get(1..)?;
         Some(text)
     };
-    (lengths.as_chunks::<4>().0.chunks_exact(2))
+    (lengths.as_chunks::<4>().0.as_chunks::<2>().0.iter())
         .map(|pair| Some((next_text(pair[0])?, next_text(pair[1])?)))
         .collect()
 }

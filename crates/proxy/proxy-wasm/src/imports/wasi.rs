@@ -33,7 +33,7 @@ pub(super) fn fd_write(guest: &mut Guest<'_>, arguments: [u32; 4]) -> HostResult
     let (memory, state) = guest.split();
     let (mut message, mut written) = (Vec::new(), 0u32);
     let (numbers, _) = memory.read(vectors, count * 8)?.as_chunks::<4>();
-    for vector in numbers.chunks_exact(2) {
+    for vector in numbers.as_chunks::<2>().0 {
         let length = u32::from_le_bytes(vector[1]);
         let bytes = memory.read(u32::from_le_bytes(vector[0]), length)?;
         message.extend(bytes.iter().take(MESSAGE_BYTES_MAX - message.len()));

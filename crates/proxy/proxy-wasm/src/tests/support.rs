@@ -148,9 +148,9 @@ impl ModuleSource for OneModule {
 
 /// Compiles a `wasm` filter for `module` with further `fields`.
 pub(super) fn compile(module: &[u8], fields: &str) -> (Arc<FilterId>, Arc<Wasm>) {
-    let digest = Sha256::digest(module);
+    let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(module));
     let resources = format!(
-        "{{ kind: Plugin, name: test, sha256: '{digest:x}', size: 1KiB }}\n---\n\
+        "{{ kind: Plugin, name: test, sha256: '{digest}', size: 1KiB }}\n---\n\
          {{ kind: Cluster, name: auth, endpoints: ['127.0.0.1:9'] }}"
     );
     let entry = format!("wasm: {{ plugin: test, {fields} }}");

@@ -147,9 +147,9 @@ impl<'a> RunWriter<'a> {
         self.run.bytes += self.buffered_bytes as u64;
         self.buffered.clear();
         self.buffered_bytes = 0;
-        let pieces = record.chunks_exact(PIECE_BYTES);
-        let last = (record.len() != PIECE_BYTES).then(|| pieces.remainder());
-        for piece in pieces.chain(last) {
+        let (pieces, remainder) = record.as_chunks::<PIECE_BYTES>();
+        let last = (record.len() != PIECE_BYTES).then_some(remainder);
+        for piece in pieces.iter().map(|it| it.as_slice()).chain(last) {
             while self.created < self.run.keys() {
                 self.tree.insert_empty(&chunk_key(id, self.created))?;
                 self.created += 1;

@@ -25,7 +25,7 @@ pub(crate) struct Edit<'a> {
     image: &'a mut Image,
     /// The revision that `commit` creates.
     revision: i64,
-    events: SmallVec<[KeyEvent; 1]>,
+    events: SmallVec<KeyEvent, 1>,
     history: Option<&'a HistoryOp>,
     /// The revision makes a version of the config history.
     is_version: bool,

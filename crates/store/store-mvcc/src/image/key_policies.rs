@@ -189,7 +189,7 @@ impl Image {
 }
 
 /// The indexes of the policies that cover `key`.
-fn covering(policies: &[KeyPolicy], key: &[u8]) -> SmallVec<[usize; 4]> {
+fn covering(policies: &[KeyPolicy], key: &[u8]) -> SmallVec<usize, 4> {
     let matching = prefixes_of(policies, key, |it| &it.prefix);
     matching.filter(|it| policies[*it].covers(key)).collect()
 }

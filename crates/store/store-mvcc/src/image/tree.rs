@@ -225,7 +225,7 @@ struct Entries<'a, 'b> {
     /// Selects the keys that existed at this revision.
     revision: Option<i64>,
     /// The children that remain in each branch above `leaf`.
-    branches: SmallVec<[slice::Iter<'a, Child>; 6]>,
+    branches: SmallVec<slice::Iter<'a, Child>, 6>,
     leaf: slice::Iter<'a, Entry>,
 }
 

@@ -111,7 +111,7 @@ impl Tokens {
             msg: &text,
             aad: PURPOSE,
         };
-        let sealed = cipher(key).encrypt(XNonce::from_slice(&nonce), payload);
+        let sealed = cipher(key).encrypt(&XNonce::from(nonce), payload);
         let sealed = sealed.expect("a user name is far below the cipher's size limit");
         URL_SAFE_NO_PAD.encode([&nonce[..], &sealed].concat())
     }
@@ -155,9 +155,7 @@ impl Tokens {
             msg: sealed,
             aad: PURPOSE,
         };
-        let text = cipher(key)
-            .decrypt(XNonce::from_slice(nonce), payload)
-            .ok()?;
+        let text = cipher(key).decrypt(&XNonce::from(*nonce), payload).ok()?;
         let (issued, text) = text.split_first_chunk()?;
         let (revision, name) = text.split_first_chunk()?;
         let name = std::str::from_utf8(name).ok()?.to_owned();

@@ -153,7 +153,7 @@ impl Auth for AuthService {
         let hash = auth.user(&name).and_then(|user| user.password_hash.clone());
         // The queue is long, so a waiting login keeps neither an image nor a name of any size.
         drop(image);
-        let name = Some(name).filter(|_| hash.is_some()).unwrap_or_default();
+        let name = if hash.is_some() { name } else { String::new() };
         if !self.passwords.verify(password, hash).await? {
             return Err(errors::auth_failed());
         }

@@ -275,7 +275,7 @@ async fn a_burst_of_registrations_waits_and_delays_no_config_change() {
     let mut burst = JoinSet::new();
     for n in 0..1_000 {
         let (writer, key) = (
-            node.server.writer().clone(),
+            node.server.writer(),
             format!("/skein/endpoints/default/web/{n}"),
         );
         let command = Command::Put(PutOp::new(key, "10.0.0.1:80"));

@@ -200,7 +200,7 @@ fn stamped(resource: &Resource) -> Resource {
     let owner = OWNER.parse().expect("the owner is a valid name");
     let mut resource = resource.clone().with_owner(Some(owner));
     resource.metadata.annotations.remove(DIGEST_ANNOTATION);
-    let digest = format!("{:x}", Sha256::digest(resource.canonical_json()));
+    let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(resource.canonical_json()));
     let annotations = &mut resource.metadata.annotations;
     annotations.insert(DIGEST_ANNOTATION.to_owned(), digest);
     resource

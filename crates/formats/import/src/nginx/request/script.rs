@@ -97,7 +97,7 @@ impl<'a> Request<'_, 'a> {
                 Ok(!self.is_equal(&value, "")? && !self.is_equal(&value, "0")?)
             }
             ["!-f" | "!-e", "$request_filename"] if self.state.if_missing.is_none() => {
-                self.state.if_missing = Some(block).filter(|_| self.state.uri.as_text().is_none());
+                self.state.if_missing = self.state.uri.as_text().is_none().then_some(block);
                 Ok(false)
             }
             ["-f", name] => self.file_exists(block, name),

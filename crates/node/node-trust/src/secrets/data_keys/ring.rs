@@ -11,7 +11,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use chacha20poly1305::aead::{Aead, Payload};
-use chacha20poly1305::{AeadInPlace, Key, KeyInit, XChaCha20Poly1305, XNonce};
+use chacha20poly1305::{AeadInOut, Key, KeyInit, XChaCha20Poly1305, XNonce};
 use data_encoding::HEXLOWER;
 use proxy_config::PrivateKey;
 use proxy_config::compiled::ResourceName;
@@ -85,7 +85,11 @@ impl DataKey {
         // The id is the tag of an empty message, which reveals nothing about the key. No Secret has
         // this associated data.
         let tag = cipher
-            .encrypt_in_place_detached(&XNonce::from([0; NONCE_BYTES]), b"id", &mut [])
+            .encrypt_inout_detached(
+                &XNonce::from([0; NONCE_BYTES]),
+                b"id",
+                [].as_mut_slice().into(),
+            )
             .expect("an empty message is never too long");
         Self {
             created_ms,

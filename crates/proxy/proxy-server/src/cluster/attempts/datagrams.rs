@@ -26,13 +26,13 @@ impl ReplyExpectation {
     /// Notes a session's first reply. At the maximum, nothing is written.
     pub(in crate::cluster) fn raise(&self) {
         let raised = |score| (score < SCORE_MAX).then(|| score + 1);
-        let _ = self.0.fetch_update(Relaxed, Relaxed, raised);
+        let _ = self.0.try_update(Relaxed, Relaxed, raised);
     }
 
     /// Notes a session that may have needed no reply.
     pub(in crate::cluster) fn lower(&self, weight: u8) {
         let lowered = |score: u8| (score > 0).then(|| score.saturating_sub(weight));
-        let _ = self.0.fetch_update(Relaxed, Relaxed, lowered);
+        let _ = self.0.try_update(Relaxed, Relaxed, lowered);
     }
 }
 

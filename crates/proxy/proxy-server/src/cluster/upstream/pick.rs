@@ -106,7 +106,7 @@ impl Upstream {
         if !self.endpoints[first].backoff.should_skip() {
             return Some(first);
         }
-        let mut avoid: SmallVec<[usize; SKIP_ONE_BY_ONE_MAX]> = context.avoid.into();
+        let mut avoid: SmallVec<usize, SKIP_ONE_BY_ONE_MAX> = context.avoid.into();
         avoid.push(first);
         for _ in 0..SKIP_ONE_BY_ONE_MAX {
             let context = PickContext {

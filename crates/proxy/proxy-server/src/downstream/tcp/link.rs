@@ -128,7 +128,7 @@ impl Dialer<'_> {
         on_attempt: impl Fn(&Rc<Upstream>, usize),
     ) -> Result<(Link, usize), DialError> {
         let upstream = self.upstream;
-        let mut failed = SmallVec::<[usize; CONNECT_ATTEMPTS_MAX]>::new();
+        let mut failed = SmallVec::<usize, CONNECT_ATTEMPTS_MAX>::new();
         loop {
             let endpoint = self.pick(&failed).ok_or(DialError {
                 flag: ResponseFlag::NoHealthyUpstream,

@@ -120,7 +120,7 @@ impl HashInput<'_> {
             false => self.received,
         };
         let values = headers.get_all(name);
-        let mut values: SmallVec<[&[u8]; 4]> = values.map(Value::as_bytes).collect();
+        let mut values: SmallVec<&[u8], 4> = values.map(Value::as_bytes).collect();
         if name == X_FORWARDED_FOR {
             // The key must not depend on which of several proxies a client came through.
             let peer = self.peer.as_bytes();

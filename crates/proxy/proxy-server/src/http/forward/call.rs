@@ -115,7 +115,7 @@ impl Call<'_> {
         let _permit = upstream
             .request_permit(upstream.cluster.http)
             .map_err(|_| failure(OVERFLOW))?;
-        let mut failed = SmallVec::<[usize; ATTEMPTS_MAX]>::new();
+        let mut failed = SmallVec::<usize, ATTEMPTS_MAX>::new();
         let (mut attempts, mut may_reuse) = (0, true);
         loop {
             let Some(endpoint) = self.pick(&failed) else {

@@ -206,7 +206,7 @@ fn affinity(context: &RequestContext<'_>, cluster: &Cluster, head: &RequestHead)
         return Affinity::default();
     }
     let edits = context.header_edits(Some(cluster));
-    let overwritten: SmallVec<[_; 8]> = edits
+    let overwritten: SmallVec<_, 8> = edits
         .flat_map(|level| &level.request)
         .filter(|edit| matches!(edit, HeaderChange::Set(..)))
         .map(|edit| edit.name().as_str())

@@ -46,7 +46,7 @@ pub(super) struct RetryState<'a> {
     /// Why a retry that the policy asked for was denied.
     pub(super) denied: Option<ResponseFlag>,
     /// The endpoints that failed or were slow. Others are preferred.
-    pub(super) failed: SmallVec<[usize; 4]>,
+    pub(super) failed: SmallVec<usize, 4>,
     /// The `Retry-After` of the last response.
     retry_after: Option<Duration>,
     /// Held from the decision to retry until that attempt has a response.

@@ -180,7 +180,7 @@ impl AsyncWrite for Stream {
         // Flush earlier records first, so that they cannot accumulate.
         ready!(tls.poll_flush(cx))?;
         let mut capacity = ENCRYPT_BYTES_MAX;
-        let mut pieces = SmallVec::<[IoSlice<'_>; 16]>::new();
+        let mut pieces = SmallVec::<IoSlice<'_>, 16>::new();
         for slice in slices {
             let count = slice.len().min(capacity);
             pieces.push(IoSlice::new(&slice[..count]));

@@ -22,7 +22,7 @@ pub(crate) struct Entry<'a> {
     pub(crate) start_time: SystemTime,
     pub(crate) duration: Duration,
     /// The codes of the response flags.
-    pub(crate) flags: SmallVec<[&'static str; 3]>,
+    pub(crate) flags: SmallVec<&'static str, 3>,
     pub(crate) bytes: Transferred,
     /// UDP only.
     pub(crate) datagrams: Option<Transferred>,

@@ -115,9 +115,10 @@ impl Route {
             sometimes(rng, &pages),
             sometimes(rng, &["max_request_body: 4B"]),
             sometimes(rng, &["skip_filters: [authorize]", "skip_filters: [cors]"]),
-            Some(sometimes(rng, &upgrades))
-                .filter(|_| forwards)
-                .unwrap_or_default(),
+            match sometimes(rng, &upgrades) {
+                upgrade if forwards => upgrade,
+                _ => Default::default(),
+            },
         ];
         Self {
             action,

@@ -69,27 +69,37 @@ struct OpenMap {
 impl Composer<'_> {
     fn take(&mut self, event: Event<'_>) -> Result<(), String> {
         match event {
-            Event::DocumentStart(..) => self.anchors.clear(),
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::DocumentStart { .. } => self.anchors.clear(),
+            Event::Scalar {
+                value: text,
+                style,
+                anchor_id: anchor,
+                tag,
+                ..
+            } => {
                 let is_key =
                     matches!(self.open.last(), Some((Open::Map(map), _)) if map.key.is_none());
                 let is_typed = match tag.as_deref().map(Tag::core_suffix) {
                     Some(suffix) => matches!(suffix, Some("int" | "float" | "bool" | "null")),
-                    None => style == ScalarStyle::Plain,
+                    None => matches!(style, ScalarStyle::Plain { .. }),
                 };
                 let typed = (is_typed && !is_key).then(|| typed(&text)).flatten();
                 self.close(typed.unwrap_or_else(|| Json::from(&*text)), anchor)?;
             }
-            Event::SequenceStart(_, anchor, _) => self.open.push((Open::List(Vec::new()), anchor)),
-            Event::MappingStart(_, anchor, _) => {
-                self.open.push((Open::Map(OpenMap::default()), anchor))
-            }
-            Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
+            Event::SequenceStart {
+                anchor_id: anchor, ..
+            } => self.open.push((Open::List(Vec::new()), anchor)),
+            Event::MappingStart {
+                anchor_id: anchor, ..
+            } => self.open.push((Open::Map(OpenMap::default()), anchor)),
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => match self.open.pop() {
                 Some((Open::List(items), anchor)) => self.close(items.into(), anchor)?,
                 Some((Open::Map(map), anchor)) => self.close(map.finish(), anchor)?,
                 None => {}
             },
-            Event::Alias(anchor) => {
+            Event::Alias {
+                anchor_id: anchor, ..
+            } => {
                 let value = self
                     .anchors
                     .get(&anchor)
