@@ -41,6 +41,11 @@ INSTANCES = {
 ISOLATED = ("web", "cache")
 
 
+def own_name(address: str) -> str:
+    """The host name of one server. Node.js opens no TLS connection that names an IP address as its server."""
+    return f"{address.replace('.', '-')}.internal"
+
+
 class Deployment:
     """`laptop` is the operator's machine. It also runs the clients that are outside the mesh.
 
@@ -181,12 +186,13 @@ class Deployment:
 
     def _publish_addresses(self) -> None:
         laptop, addresses = self.laptop, {place: node.ip for place, node in self.nodes.items()}
+        entries = [f"{addresses[it]} {STORE_NAME} {own_name(addresses[it])}\n" for it in SERVERS]
+        laptop.write("hosts", "127.0.0.1 localhost\n" + "".join(entries))
         laptop.write("addresses.new", json.dumps(addresses)).replace(laptop.home / "addresses.json")
-        laptop.write("hosts", "127.0.0.1 localhost\n" + "".join(f"{addresses[it]} {STORE_NAME}\n" for it in SERVERS))
 
     def _new_node(self, place: str, name: str, number: int) -> Node:
         machine = Machine(self.bridge, number, name)
-        flags = SERVER_FLAGS if place in SERVERS else ()
+        flags = (*SERVER_FLAGS, f"--tls-san={own_name(machine.address)}") if place in SERVERS else ()
         node = Node(machine, f"--config={HERE / 'config/node.yaml'}", f"--files-root={SITE}", *flags, supervised=True)
         return self.shared_disk.attach(node) if place in SERVERS else node
 

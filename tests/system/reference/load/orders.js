@@ -14,7 +14,7 @@ const now = () => Number(process.hrtime.bigint()) / 1e9;
 
 function connect(address) {
   return new Etcd3({
-    hosts: `https://${address}:2379`,
+    hosts: `https://${address.replaceAll(".", "-")}.internal:2379`,
     credentials: { rootCertificate: CA },
     auth: { username: "shop", password: readFileSync("shop.password", "utf8") },
     defaultCallOptions: () => ({ deadline: Date.now() + TIMEOUT_SECONDS * 1000 }),
