@@ -166,7 +166,7 @@ class Fleet:
         return "\n---\n".join(map(json.dumps, resources))
 
     def apply(self, *flags: str) -> None:
-        self.skein("apply", "-f", "-", "--owner", "test", "--prune", *flags, stdin=self.config())
+        self.skein("apply", "-f", "-", "--owner", "test", "--prune", "--accept-impact", *flags, stdin=self.config())
 
     def switch(self, is_new_cluster: bool) -> None:
         """Moves all traffic to the next upstream. A new cluster replaces the old one in the same apply."""

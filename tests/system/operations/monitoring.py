@@ -57,6 +57,7 @@ routes:
 ---
 kind: VirtualHost
 name: guarded
+listeners: [edge]
 domains: [guarded.test]
 routes:
   - name: guarded

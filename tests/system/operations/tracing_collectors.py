@@ -125,7 +125,7 @@ class Proxy:
 
     def apply(self, tracing: str) -> None:
         config = CONFIG.format(tracing=tracing, listener=self.listener, upstream=self.upstream.address)
-        self.node.apply(config, "--wait")
+        self.node.apply(config, "--wait", "--accept-impact")
 
     def span_count(self, outcome: str) -> int:
         metrics = self.node.admin("/metrics").text

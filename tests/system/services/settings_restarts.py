@@ -127,12 +127,12 @@ def check_directories(box: Sandbox, instances: list[Process]) -> None:
 
 
 def check_signals(box: Sandbox, node: Node, shell: str, *flags: str) -> None:
-    def configure(word: str) -> None:
+    def configure(word: str, *wait: str) -> None:
         files = json.dumps({"conf": NGINX.replace("WORD", word)})
-        node.apply(f"{{ kind: Settings, name: www, files: {files}, on_change: {{ signal: HUP }} }}")
+        node.apply(f"{{ kind: Settings, name: www, files: {files}, on_change: {{ signal: HUP }} }}", *wait)
 
     node.apply("{ kind: Service, name: www, user: nobody }")
-    configure("one")
+    configure("one", "--wait")
     script = f"{shell} -c 'nginx -e stderr -c $SKEIN_SETTINGS_DIR/conf; true'; true"
     run = ("skein", "run", "www", "--port=8001", "--user=nobody", "--stop-signal=QUIT", "--stop-timeout=1h", *flags)
     instance = box.start(f"www-{shell}", *run, "--", shell, "-c", script)

@@ -121,7 +121,7 @@ def check_routes(name: str, client: Client) -> None:
 
 
 def check_change(mesh: Mesh, upstream: str, clients: dict[str, Client]) -> None:
-    mesh.server().apply(CONFIG.replace("DEFAULT", upstream))
+    mesh.server().apply(CONFIG.replace("DEFAULT", upstream), "--accept-impact")
     for name, client in clients.items():
         eventually(f"{name} follows a change", lambda client=client: client(*CASES[0][:3]) == upstream)
 
