@@ -33,12 +33,14 @@ fn main() {}
 def library_flags() -> list[str]:
     build = "cargo test --workspace --locked --no-run --quiet --message-format=json-render-diagnostics"
     libraries: dict[str, Path] = {}
+    directories: set[Path] = set()
     for message in map(json.loads, subprocess.check_output(build.split()).splitlines()):
         for file in map(Path, message.get("filenames", [])):
+            directories.add(file.parent)
             if file.suffix == ".rlib" and (name := message["target"]["name"]) in CRATES:
                 check(libraries.setdefault(name, file) == file, f"{name} is built twice")
     flags = [f"--extern={name}={libraries[name]}" for name in CRATES]
-    return [*flags, f"-Ldependency={libraries['store_client'].parent}"]
+    return [*flags, *(f"-Ldependency={directory}" for directory in sorted(directories))]
 
 
 def main() -> None:
