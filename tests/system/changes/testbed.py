@@ -33,6 +33,8 @@ AFTERMATH_SECONDS = {"refused": 0, "applied": 10}
 NODE_FLAGS = ("--workers=1", "--heartbeat-interval=600ms", "--election-timeout=3s")
 APPLY = ("apply", "-f", "-", "--owner=git", "--prune")
 APPLICATION = (sys.executable, Path(__file__).with_name("application.py"))
+# The application runs as root, so `skein run` must name the variables that a namespace's Settings may set.
+SETTINGS_ENV = "--settings-env=CRASH_AFTER,DATABASE,DELAY,GREETING,GRETING,LOG_LEVEL,PASSWORD,WORKERS"
 
 
 class Variables(dict[str, str]):
@@ -107,7 +109,7 @@ class Testbed:
         for service, nodes in case.instances.items():
             for node in nodes:
                 ports.append(port := variables[f"port_instance{len(ports)}"])
-                flags = (f"--socket=@{self._networks[node]}", f"--port={port}", "--drain-timeout=2s")
+                flags = (f"--socket=@{self._networks[node]}", f"--port={port}", "--drain-timeout=2s", SETTINGS_ENV)
                 command = ("skein", "run", f"{variables['namespace']}/{service}", *flags, "--", *APPLICATION, port)
                 cleanup.push_async_callback(asyncio.to_thread, self._host.start(f"{node}-{service}", *command).stop)
         until("the instances listen", lambda: not any(is_refused(backends.IP, int(it)) for it in ports))

@@ -252,7 +252,7 @@ redis:
 application:
   instances: { orders: [n1, n2, n3] }
   config:
-    Service/orders: {}
+    Service/orders: { nodes: all }
     Secret/db: { values: { password: current } }
     Settings/orders: { env: { DATABASE: $primary, PASSWORD: { secret: db, key: password } } }
   clients:
