@@ -4,21 +4,27 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 
+use tempfile::NamedTempFile;
+
 use super::WAIT_TIMEOUT;
 
 /// A running command and the lines that it has written.
 pub(crate) struct Lines {
     child: Child,
     lines: Receiver<String>,
+    /// Standard error, unless it is among the lines.
+    errors: Option<NamedTempFile>,
 }
 
 impl Lines {
     /// Starts the command; it is killed when this is dropped.
     pub(crate) fn spawn(command: &mut Command) -> Self {
-        let spawned = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+        let errors = NamedTempFile::new().expect("a file");
+        command.stderr(errors.reopen().expect("a copy"));
+        let spawned = command.stdout(Stdio::piped()).spawn();
         let mut child = spawned.expect("the command starts");
         let stdout = child.stdout.take().expect("piped");
-        Self::read(child, stdout)
+        Self::read(child, stdout, Some(errors))
     }
 
     /// Like [`Self::spawn`], but with the lines of standard error too.
@@ -26,10 +32,14 @@ impl Lines {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         command.stderr(writer.try_clone().expect("a copy"));
         let child = command.stdout(writer).spawn();
-        Self::read(child.expect("the command starts"), reader)
+        Self::read(child.expect("the command starts"), reader, None)
     }
 
-    fn read(child: Child, output: impl Read + Send + 'static) -> Self {
+    fn read(
+        child: Child,
+        output: impl Read + Send + 'static,
+        errors: Option<NamedTempFile>,
+    ) -> Self {
         let (sender, lines) = channel();
         std::thread::spawn(move || {
             for line in BufReader::new(output).lines().map_while(Result::ok) {
@@ -38,7 +48,16 @@ impl Lines {
                 }
             }
         });
-        Self { child, lines }
+        Self {
+            child,
+            lines,
+            errors,
+        }
+    }
+
+    fn errors(&self) -> String {
+        let read = |file| std::fs::read_to_string(file).ok();
+        self.errors.as_ref().and_then(read).unwrap_or_default()
     }
 
     /// The next line; waits for it.
@@ -46,8 +65,10 @@ impl Lines {
     pub(crate) fn next(&self) -> String {
         match self.lines.recv_timeout(WAIT_TIMEOUT) {
             Ok(line) => line,
-            Err(RecvTimeoutError::Timeout) => panic!("no line after {WAIT_TIMEOUT:?}"),
-            Err(RecvTimeoutError::Disconnected) => panic!("the command ended"),
+            Err(RecvTimeoutError::Timeout) => {
+                panic!("no line after {WAIT_TIMEOUT:?}: {}", self.errors())
+            }
+            Err(RecvTimeoutError::Disconnected) => panic!("the command ended: {}", self.errors()),
         }
     }
 

@@ -2,24 +2,22 @@
 
 mod checks;
 mod ownership;
+mod ports;
 mod readiness;
 mod site;
 mod target;
 
-use std::io;
-use std::net::{TcpListener, UdpSocket};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Format, Output};
 use model::{Host, NodeName};
-use node_base::options::services::ServiceDns;
 use node_base::options::{ConfigGate, NodeOptions};
 use node_config::safety::local::lift_quarantines;
 use node_trust::identity::founding::{FoundingOptions, found_standalone_mesh};
-use service_local::SocketAddress;
 
+use self::ports::Ports;
 use self::site::{Site, SiteFlags, Variant};
 use super::flags::Node;
 use super::launch::{self, Settings};
@@ -80,7 +78,7 @@ impl Serve {
 
     fn prepare(self, output: &mut Output<'_>) -> Result<Settings, CommandError> {
         let mut site = Site::new(self.site)?;
-        let confined = confined_node().map_err(|error| {
+        let (confined, ports) = Ports::reserve().map_err(|error| {
             CommandError::failed(format!("failed to open a port on loopback: {error}"))
         })?;
         let mut files_roots = Vec::from_iter(site.target.directory().cloned());
@@ -121,30 +119,10 @@ impl Serve {
         // The previous site may be open to more clients than this one.
         settings.options.config_gate = Some(ConfigGate::default());
         settings.log_level = tracing::Level::WARN;
-        settings.after_start = Some(Box::pin(publish(
-            site,
-            settings.options.clone(),
-            self.accept_impact,
-        )));
+        let publishing = publish(site, settings.options.clone(), self.accept_impact);
+        settings.after_start = Some(Box::pin(ports.keep_during(publishing)));
         Ok(settings)
     }
-}
-
-/// The flags of a node on loopback that takes no address from an etcd or from another node.
-fn confined_node() -> io::Result<Node> {
-    let any = (standalone::IP, 0);
-    let tcp = || TcpListener::bind(any);
-    let (client, peer, admin, gossip) = (tcp()?, tcp()?, tcp()?, UdpSocket::bind(any)?);
-    let socket = format!("skein-serve-{}", client.local_addr()?.port());
-    Ok(Node {
-        client_addr: Some(client.local_addr()?.into()),
-        peer_addr: Some(peer.local_addr()?.into()),
-        admin_addr: Some(admin.local_addr()?.into()),
-        gossip_addr: Some(gossip.local_addr()?.into()),
-        service_dns: Some(ServiceDns::Off),
-        service_socket: Some(SocketAddress::Abstract(socket)),
-        ..Node::default()
-    })
 }
 
 fn found(options: &NodeOptions) -> Result<(), CommandError> {
