@@ -1,5 +1,6 @@
 //! What can be learned without a key: that a gossip port is reachable, or that nodes call one.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -9,6 +10,12 @@ use tokio::net::UdpSocket;
 use crate::crypto::datagram::{self, BootId, DATAGRAM_MAX, Datagram, Nonce};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How much longer [`overhear`] listens if a sender has not responded to a probe yet.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(1);
+/// Further senders are ignored.
+const SENDERS_MAX: usize = 64;
+/// The datagrams that are read between two rounds of probes, so that a flood delays no result.
+const DATAGRAMS_PER_ROUND_MAX: usize = 1024;
 
 /// A gossip port could not be reached.
 #[derive(Debug, thiserror::Error)]
@@ -41,23 +48,79 @@ pub async fn probe(target: SocketAddr, timeout: Duration) -> Result<(), ProbeErr
     }
 }
 
-/// Listens on `bind` for `time`, and returns the first node of any mesh that sends to it.
-pub async fn overhear(bind: &str, time: Duration) -> io::Result<Option<SocketAddr>> {
-    let (socket, mut buffer) = (UdpSocket::bind(bind).await?, vec![0; DATAGRAM_MAX]);
-    let first_caller = async {
-        loop {
-            let (length, from) = socket.recv_from(&mut buffer).await?;
-            if let Some(Datagram::Sealed { .. } | Datagram::Beacon(_)) =
-                datagram::parse_header(&buffer[..length])
-            {
-                return Ok(from);
+/// Listens on `bind` for `time`, and returns the machines whose nodes, of any mesh, send to it.
+///
+/// A sender counts only once it has responded to a probe. So a stray datagram, or the last one of a
+/// node that has stopped, is ignored.
+pub async fn overhear(bind: &str, time: Duration) -> io::Result<BTreeSet<IpAddr>> {
+    let socket = UdpSocket::bind(bind).await?;
+    let mut senders = Senders {
+        boot: BootId(rand::random()),
+        heard: Vec::new(),
+        confirmed: BTreeSet::new(),
+    };
+    // Time is counted in rounds, so a stall of this process does not count as silence.
+    let mut listened = Duration::ZERO;
+    while listened < time || (senders.is_undecided() && listened < time + CONFIRMATION_TIME) {
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        listened += RETRY_INTERVAL;
+        senders.receive(&socket)?;
+        senders.probe(&socket);
+    }
+    Ok(senders.confirmed)
+}
+
+/// The senders that [`overhear`] has found.
+struct Senders {
+    boot: BootId,
+    /// A sender's index is the counter of its probes, since it may respond from another address.
+    heard: Vec<SocketAddr>,
+    confirmed: BTreeSet<IpAddr>,
+}
+
+impl Senders {
+    fn is_undecided(&self) -> bool {
+        self.confirmed.is_empty() && !self.heard.is_empty()
+    }
+
+    fn receive(&mut self, socket: &UdpSocket) -> io::Result<()> {
+        let mut buffer = [0; DATAGRAM_MAX];
+        for _ in 0..DATAGRAMS_PER_ROUND_MAX {
+            let (length, from) = match socket.try_recv_from(&mut buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                received => received?,
+            };
+            match datagram::parse_header(&buffer[..length]) {
+                Some(Datagram::Sealed { .. } | Datagram::Beacon(_))
+                    if self.heard.len() < SENDERS_MAX && !self.heard.contains(&from) =>
+                {
+                    self.heard.push(from);
+                }
+                Some(Datagram::Reject(nonce)) if nonce.boot == self.boot => {
+                    let index = usize::try_from(nonce.counter).ok();
+                    let sender = index.and_then(|index| self.heard.get(index));
+                    self.confirmed
+                        .extend(sender.map(|it| it.ip().to_canonical()));
+                }
+                _ => {}
             }
         }
-    };
-    tokio::time::timeout(time, first_caller)
-        .await
-        .ok()
-        .transpose()
+        Ok(())
+    }
+
+    /// Sends from the port that was called, which a firewall or NAT in front of the sender admits.
+    fn probe(&self, socket: &UdpSocket) {
+        for (counter, sender) in (0..).zip(&self.heard) {
+            if !self.confirmed.contains(&sender.ip().to_canonical()) {
+                let nonce = Nonce {
+                    boot: self.boot,
+                    counter,
+                };
+                // A sender that cannot be reached stays unconfirmed.
+                let _ = socket.try_send_to(&datagram::probe(nonce), *sender);
+            }
+        }
+    }
 }
 
 async fn exchange(target: SocketAddr) -> io::Result<()> {

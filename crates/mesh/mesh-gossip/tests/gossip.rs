@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use mesh_gossip::{
     Cell, CellId, DropReason, GOSSIP_INTERVAL, Gossip, GossipConfig, HEARD_WITHIN_INTERVALS,
     Identity, KeyRing, Liveness, NamedAddrs, NodeMetadata, NodeState, Peer, Peers, ProbeError,
-    Relayed, SeedError, StartError, Via, probe,
+    Relayed, SeedError, StartError, Via, overhear, probe,
 };
 use mesh_health::{Report, Reports, Verdict};
 use model::{ConfigRevision, MeshId, NodeId};
@@ -817,6 +817,58 @@ async fn a_probe_needs_no_key_and_names_a_silent_port() {
     let address = silent.local_addr().unwrap();
     let error = probe(address, TEST_INTERVAL).await.unwrap_err();
     assert!(matches!(error, ProbeError::NoResponse(target) if target == address));
+}
+
+/// An address at which nothing listens.
+async fn vacant_address() -> SocketAddr {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    socket.local_addr().unwrap()
+}
+
+#[tokio::test]
+async fn a_node_that_calls_an_address_is_overheard_there() {
+    let address = vacant_address().await;
+    let _node = Gossip::start(GossipConfig {
+        seeds: vec![address.to_string()],
+        ..config(1, &[])
+    })
+    .unwrap();
+    let heard = tokio::time::timeout(TIMEOUT, async {
+        loop {
+            let callers = overhear(&address.to_string(), TEST_INTERVAL * 3)
+                .await
+                .unwrap();
+            if !callers.is_empty() {
+                return callers;
+            }
+        }
+    });
+    assert_eq!(heard.await.unwrap(), BTreeSet::from([address.ip()]));
+}
+
+#[tokio::test]
+async fn datagrams_that_no_running_node_sent_are_not_overheard() {
+    let address = vacant_address().await;
+    let stray = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let mut probes = 0;
+    let send = async {
+        loop {
+            // The headers of a sealed datagram, a reject, a probe and a beacon.
+            for (kind, length) in [(1, 100), (2, 26), (3, 26), (4, 100)] {
+                let mut datagram = vec![0; length];
+                datagram[..2].copy_from_slice(&[1, kind]);
+                stray.send_to(&datagram, address).await.unwrap();
+            }
+            tokio::time::sleep(TEST_INTERVAL / 4).await;
+            probes += usize::from(stray.try_recv(&mut [0; 100]).is_ok());
+        }
+    };
+    let bind = address.to_string();
+    tokio::select! {
+        callers = overhear(&bind, TEST_INTERVAL * 5) => assert_eq!(callers.unwrap(), BTreeSet::new()),
+        () = send => {}
+    }
+    assert!(probes > 0, "the datagrams did not arrive");
 }
 
 fn cell(id: u64, members: &[&Gossip]) -> Cell {

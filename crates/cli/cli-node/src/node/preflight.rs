@@ -96,6 +96,18 @@ pub(super) fn listen(port: &PortAddresses) -> Vec<TcpListener> {
     addresses.flatten().filter_map(bind).collect()
 }
 
+/// Listens on the gossip address for `time`, and names the nodes that expect one of their own there.
+pub(super) async fn callers(
+    gossip: &HostPort,
+    time: Duration,
+) -> Result<Option<String>, CommandError> {
+    let callers = mesh_gossip::overhear(&gossip.to_string(), time).await;
+    let callers = callers
+        .map_err(|error| CommandError::failed(format!("--gossip-addr {gossip}: {error}")))?;
+    let callers = Vec::from_iter(callers.iter().map(ToString::to_string));
+    Ok((!callers.is_empty()).then(|| callers.join(", ")))
+}
+
 /// Checks that a server's peer port accepts connections from this machine.
 pub(super) async fn probe_peer_port(address: &HostPort) -> Result<(), CommandError> {
     let connect = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address.to_string()));

@@ -129,12 +129,11 @@ async fn is_founder(
 
 /// Reports a node that expects a server here: an agent, or a server that the token does not list.
 async fn other_nodes(gossip: &HostPort) -> Option<String> {
-    match mesh_gossip::overhear(&gossip.to_string(), LISTEN_TIME).await {
-        Ok(caller) => caller.map(|caller| format!(
-            "the node at {} belongs to an earlier mesh of this address; restore that with `skein \
-             snapshot restore`, or stop its nodes to found a new one",
-            caller.ip()
+    match preflight::callers(gossip, LISTEN_TIME).await {
+        Ok(callers) => callers.map(|callers| format!(
+            "an earlier mesh of this address still has nodes, at {callers}; restore it with `skein \
+             snapshot restore`, or stop its nodes to found a new one"
         )),
-        Err(error) => Some(format!("--gossip-addr {gossip}: {error}")),
+        Err(error) => Some(error.message),
     }
 }
