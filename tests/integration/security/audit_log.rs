@@ -79,7 +79,12 @@ fn each_change_has_one_line_with_its_author_and_without_secrets() {
     admin.skein(&words("del n --prefix")).ok();
     let snapshot = dir.path().join("snapshot");
     admin
-        .skein(&["snapshot", "save", snapshot.to_str().unwrap()])
+        .skein(&[
+            "snapshot",
+            "save",
+            snapshot.to_str().unwrap(),
+            "--keys-kept-separately",
+        ])
         .ok();
     admin.skein(&["logout"]).ok();
 

@@ -195,7 +195,13 @@ fn a_private_key_never_leaks() {
     }
 
     // The key is not in any data directory, log or snapshot either, although the certificate is.
-    mesh.skein(&["snapshot", "save", &path("all.skein")]).ok();
+    mesh.skein(&[
+        "snapshot",
+        "save",
+        &path("all.skein"),
+        "--keys-kept-separately",
+    ])
+    .ok();
     let disks = mesh.nodes.iter().flat_map(|node| files(&node.data));
     let mut everywhere: Vec<_> = disks.collect();
     everywhere.extend(["n1.log", "n2.log", "n3.log", "all.skein"].map(|name| dir.join(name)));
@@ -447,7 +453,8 @@ fn a_snapshot_needs_the_data_keys_of_its_mesh() {
     let dir = mesh.dir.path().to_owned();
     let path = |name: &str| dir.join(name).to_str().expect("UTF-8").to_owned();
     let (snapshot, kept) = (path("all.skein"), path("kept"));
-    mesh.skein(&["snapshot", "save", &snapshot]).ok();
+    mesh.skein(&["snapshot", "save", &snapshot, "--keys-kept-separately"])
+        .ok();
     std::fs::copy(mesh.nodes[0].data.join("data-keys"), &kept).expect("copied");
     mesh.nodes[0].stop();
 

@@ -42,6 +42,7 @@ SOURCES = {
     "protoc": "apt:protobuf-compiler",
     "python:grpc": "pip:grpcio==1.86.*",
     "python:yaml": "pip:PyYAML==6.*",
+    "rclone": "apt:fuse3,apt:rclone",
     "redis-cli": "apt:redis-tools",
     # The server is a relative link to a program of redis-tools.
     "redis-server": "apt:redis-tools,deb:redis-tools,deb:redis-server",

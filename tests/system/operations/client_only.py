@@ -55,7 +55,7 @@ def main(box: Sandbox) -> None:
     confirm("Skein" in box.run("curl", "-sfL", "-c", "cookies", json.loads(ui.output())["url"]), "ui serves its page")
 
     box.run(CLIENT, "put", "app/mode", "good")
-    box.skein("snapshot", "save", "backup.skein")
+    box.skein("snapshot", "save", "backup.skein", "--keys-kept-separately")
     box.run(CLIENT, "del", "app/mode")
     box.run(CLIENT, "kv", "restore", "app/mode", "--from=backup.skein", "--yes")
     confirm(box.run(CLIENT, "get", "app/mode") == "good\n", "a key is restored from a backup")

@@ -115,8 +115,7 @@ async fn save_lost_writes(node: &Node, store: &Store) -> io::Result<()> {
     let (path, archive) = (node.info.data_dir.path().join(name), store.archive().await);
     let save = move || {
         let file = archive.write(PartialFile::create(&path)?)?;
-        file.sync()?;
-        file.finish(&path)
+        file.close()?.finish(&path)
     };
     tokio::task::spawn_blocking(save).await?
 }

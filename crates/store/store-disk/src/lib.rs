@@ -38,7 +38,7 @@ pub use data_dir::sightings::{Sighting, Sightings};
 pub use data_dir::{
     BootstrapCommitment, DataDir, Identity, OpenError, SaveError, StagedDataDir, StagingError,
 };
-pub use file::partial::PartialFile;
+pub use file::partial::{ClosedFile, PartialFile};
 pub use file::space::is_disk_full;
 pub use histogram::{Histogram, SharedHistogram};
 pub use snapshot::{

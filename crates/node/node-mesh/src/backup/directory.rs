@@ -80,8 +80,7 @@ impl BackupDir {
         check_free_space(&self.dir, archive.bytes())?;
         let stamp = timestamp(seconds(now));
         let path = self.dir.join(format!("{}-{stamp}{EXTENSION}", self.name));
-        let file = archive.write(PartialFile::create(&path)?)?;
-        file.sync()?;
+        let file = archive.write(PartialFile::create(&path)?)?.close()?;
         let info = verify(file.path())?;
         file.finish(&path)?;
         Ok(VerifiedFile { path, info })
@@ -103,7 +102,7 @@ impl BackupDir {
     fn remove_leftovers(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
             let path = entry?.path();
-            // They are named `.<final name>.<pid>.part`.
+            // They are named `.<final name>.<unique part>.part`.
             let name = path.file_name().and_then(|name| name.to_str());
             let stem = name
                 .and_then(|name| name.strip_prefix('.')?.strip_suffix(".part"))

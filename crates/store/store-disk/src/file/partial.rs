@@ -7,21 +7,39 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{AtFlags, CWD};
 
 /// Sync after this many bytes, so that other users of the disk do not wait for the whole file.
 const SYNC_BYTES: usize = 4 * 1024 * 1024;
 
-/// A file that does not have its final name yet. Dropping it removes it.
+/// Tells apart the hidden names that one process uses for the same file.
+static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
+
+/// A file that is being written. Dropping it removes it.
 #[derive(Debug)]
 pub struct PartialFile {
-    temp: PathBuf,
-    /// Its path below `/proc`, while it has no name.
-    unnamed: Option<PathBuf>,
+    /// Dropped first, because a mount may create the file only when it is closed.
     file: File,
     unsynced: usize,
+    location: ClosedFile,
+}
+
+/// A file that is written, but does not have its final name yet. Dropping it removes it.
+#[derive(Debug)]
+pub struct ClosedFile {
+    temp: PathBuf,
+    unnamed: Option<Unnamed>,
     finished: bool,
+}
+
+/// A file without a name, which exists for as long as it is open.
+#[derive(Debug)]
+struct Unnamed {
+    reader: File,
+    /// The path of `reader` below `/proc`.
+    path: PathBuf,
 }
 
 impl PartialFile {
@@ -35,7 +53,8 @@ impl PartialFile {
         })?;
         let mut hidden = std::ffi::OsString::from(".");
         hidden.push(name);
-        hidden.push(format!(".{}.part", std::process::id()));
+        let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
+        hidden.push(format!(".{}-{number}.part", std::process::id()));
         let temp = path.with_file_name(hidden);
         let mut options = OpenOptions::new();
         options.write(true).mode(0o600);
@@ -44,28 +63,34 @@ impl PartialFile {
             None => (options.create(true).truncate(true).open(&temp)?, None),
         };
         Ok(Self {
-            temp,
-            unnamed,
             file,
             unsynced: 0,
-            finished: false,
+            location: ClosedFile {
+                temp,
+                unnamed,
+                finished: false,
+            },
         })
     }
 
-    /// The path at which this process can read it.
-    pub fn path(&self) -> &Path {
-        self.unnamed.as_ref().unwrap_or(&self.temp)
-    }
-
-    /// Syncs the file and evicts it from the page cache, where possible, so that later reads come
-    /// from the disk.
+    /// Syncs the file, evicts it from the page cache where possible, and closes it, so that later
+    /// reads come from the disk. A mounted bucket stores the file, or fails to, only at that point.
     ///
     /// # Errors
     /// An I/O error.
-    pub fn sync(&self) -> io::Result<()> {
+    pub fn close(self) -> io::Result<ClosedFile> {
         self.file.sync_all()?;
         super::evict(&self.file);
-        Ok(())
+        // Dropping a file ignores the error.
+        nix::unistd::close(self.file)?;
+        Ok(self.location)
+    }
+}
+
+impl ClosedFile {
+    /// The path at which this process can read it.
+    pub fn path(&self) -> &Path {
+        self.unnamed.as_ref().map_or(&self.temp, |it| &it.path)
     }
 
     /// Durably renames the file to `path`.
@@ -76,8 +101,8 @@ impl PartialFile {
         if let Some(unnamed) = &self.unnamed {
             // A link cannot replace a file.
             super::durable::remove_file(&self.temp)?;
-            rustix::fs::linkat(CWD, unnamed, CWD, &self.temp, AtFlags::SYMLINK_FOLLOW)?;
-            self.file.sync_all()?;
+            rustix::fs::linkat(CWD, &unnamed.path, CWD, &self.temp, AtFlags::SYMLINK_FOLLOW)?;
+            unnamed.reader.sync_all()?;
         }
         fs::rename(&self.temp, path)?;
         self.finished = true;
@@ -86,19 +111,21 @@ impl PartialFile {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn create_unnamed(_: OpenOptions, _: &Path) -> Option<(File, PathBuf)> {
+fn create_unnamed(_: OpenOptions, _: &Path) -> Option<(File, Unnamed)> {
     None
 }
 
 #[cfg(target_os = "linux")]
-fn create_unnamed(mut options: OpenOptions, dir: &Path) -> Option<(File, PathBuf)> {
+fn create_unnamed(mut options: OpenOptions, dir: &Path) -> Option<(File, Unnamed)> {
     use std::os::fd::AsRawFd;
     let file = options
         .custom_flags(rustix::fs::OFlags::TMPFILE.bits().cast_signed())
         .open(dir)
         .ok()?;
-    let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
-    File::open(&path).is_ok().then_some((file, path))
+    let path_of = |file: &File| PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+    let reader = File::open(path_of(&file)).ok()?;
+    let path = path_of(&reader);
+    Some((file, Unnamed { reader, path }))
 }
 
 impl Write for PartialFile {
@@ -117,7 +144,7 @@ impl Write for PartialFile {
     }
 }
 
-impl Drop for PartialFile {
+impl Drop for ClosedFile {
     fn drop(&mut self) {
         if !self.finished {
             // There is no caller left to handle an error.
@@ -141,9 +168,32 @@ mod tests {
         fs::write(&path, "old").unwrap();
         let mut file = PartialFile::create(&path).unwrap();
         file.write_all(b"new").unwrap();
+        let file = file.close().unwrap();
         assert_eq!(fs::read(file.path()).unwrap(), b"new");
         assert_eq!(contents(), ["old"]);
         file.finish(&path).unwrap();
         assert_eq!(contents(), ["new"]);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_closed_file_is_no_longer_open_for_writing() {
+        use std::os::unix::fs::PermissionsExt;
+        let dir = tempfile::tempdir().unwrap();
+        let inside = dir.path().canonicalize().unwrap();
+        // The mode of a descriptor's link shows how the file was opened.
+        let writers = || {
+            let links = fs::read_dir("/proc/self/fd").unwrap().flatten();
+            let own =
+                links.filter(|it| fs::read_link(it.path()).is_ok_and(|to| to.starts_with(&inside)));
+            own.filter(|it| it.metadata().unwrap().permissions().mode() & 0o200 != 0)
+                .count()
+        };
+        let file = PartialFile::create(&dir.path().join("backup")).unwrap();
+        assert_eq!(writers(), 1);
+        let file = file.close().unwrap();
+        assert_eq!(writers(), 0);
+        drop(file);
+        assert_eq!(dir.path().read_dir().unwrap().count(), 0);
     }
 }

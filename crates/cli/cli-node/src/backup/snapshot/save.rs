@@ -1,6 +1,6 @@
 //! `skein snapshot save`: streams a snapshot from one node into a file.
 //!
-//! The file is written under a temporary name, synced, verified and then renamed. After a failover
+//! The file is written under a temporary name, closed, verified and then renamed. After a failover
 //! the download restarts, so the data of two nodes is never mixed.
 
 use std::io::Write;
@@ -17,7 +17,7 @@ use node_trust::secrets::data_keys::DataKeyFile;
 use node_trust::secrets::missing::Undecryptable;
 use store_api::etcdserverpb::RangeRequest;
 use store_client::{Client, ClientError, Tried};
-use store_disk::{Archive, PartialFile};
+use store_disk::{Archive, ClosedFile, PartialFile};
 use store_raft::{copy_with_attachment, verify_archive};
 
 use super::passphrase::{Passphrase, PassphraseSource};
@@ -36,7 +36,11 @@ Examples:
   skein snapshot save last.skein --local   # one node's copy, when there is no quorum
 
 The snapshot contains everything except the membership, so protect it like the store itself. The
-file appears under its name only after it is complete and verified.")]
+file appears under its name only after it is complete and verified.
+
+Secrets and the keys of CAs are encrypted, and the mesh's recovery key restores them. If the mesh
+has none, the file is still written, but the exit code is 1 unless you pass --with-keys or
+--keys-kept-separately.")]
 pub struct Save {
     /// File to create
     file: PathBuf,
@@ -56,6 +60,10 @@ pub struct Save {
     /// an admin login or root's client certificate. Implies --with-keys
     #[arg(long, value_name = "FILE")]
     data_key_file: Option<PathBuf>,
+    /// Succeed without a recovery key, because you back up a server's `data-keys` file with every
+    /// snapshot
+    #[arg(long, conflicts_with_all = ["with_keys", "passphrase_file", "data_key_file"])]
+    keys_kept_separately: bool,
 }
 
 /// The error of saving from one endpoint.
@@ -90,6 +98,15 @@ impl MeshCommand for Save {
         let (report, file) = result?;
         let finished = file.finish(&self.file);
         finished.map_err(|error| write_error(&self.file, &error))?;
+        if report.lacks_keys() && !self.keys_kept_separately {
+            return Err(CommandError::failed(format!(
+                "saved {}, but its Secrets and private keys cannot be restored from it, because \
+                 the mesh has no recovery key; run `skein snapshot key create FILE` once and save \
+                 again, or pass --with-keys, or --keys-kept-separately if you back up a server's \
+                 `data-keys` file with every snapshot",
+                self.file.display()
+            )));
+        }
         report.show(output)
     }
 }
@@ -132,7 +149,7 @@ impl Save {
         session: &Session,
         passphrase: Option<&Passphrase>,
         output: &mut Output<'_>,
-    ) -> Result<(SnapshotReport, PartialFile), CommandError> {
+    ) -> Result<(SnapshotReport, ClosedFile), CommandError> {
         let mut all = Vec::new();
         let mut endpoints = session.endpoints().to_vec();
         // With --local, the order of the endpoints selects whose copy is saved.
@@ -164,7 +181,7 @@ impl Save {
         endpoint: &str,
         passphrase: Option<&Passphrase>,
         output: &mut Output<'_>,
-    ) -> Result<(SnapshotReport, PartialFile), SaveError> {
+    ) -> Result<(SnapshotReport, ClosedFile), SaveError> {
         if !self.local {
             // After a linearizable read, the node has every write acknowledged so far.
             let any = RangeRequest {
@@ -192,19 +209,20 @@ impl Save {
                 last_report = Some(Instant::now());
             }
         }
+        let mut file = blocking(move || file.close()).await.map_err(fatal)?;
         if let Some((keys, passphrase)) = keys {
             output.progress("adding the keys");
             let encrypted = passphrase.encrypt(&keys);
             let (download, target) = (file.path().to_owned(), self.file.clone());
             let archive = blocking(move || open_with(&download, &target, &keys)).await;
             let archive = archive.map_err(SaveError::Fatal)?;
-            drop(file);
-            file = PartialFile::create(&self.file).map_err(fatal)?;
-            file = copy_with_attachment(&archive, encrypted.into(), file).map_err(fatal)?;
+            let copy = PartialFile::create(&self.file).map_err(fatal)?;
+            let copy = copy_with_attachment(&archive, encrypted.into(), copy).map_err(fatal)?;
+            // A mount may not remove a file that is still open.
+            drop(archive);
+            file = blocking(move || copy.close()).await.map_err(fatal)?;
         }
         output.progress("verifying");
-        let file = blocking(move || file.sync().map(|()| file)).await;
-        let file = file.map_err(fatal)?;
         // Pass only the path, so that cancellation drops and removes the file immediately.
         let (unfinished, path) = (file.path().to_owned(), self.file.clone());
         let checked = blocking(move || SnapshotReport::read(&unfinished, &path, None)).await;

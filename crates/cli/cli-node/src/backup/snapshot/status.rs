@@ -124,6 +124,11 @@ impl SnapshotReport {
         })
     }
 
+    /// Whether the snapshot has encrypted data, but no data keys in any form.
+    pub(super) fn lacks_keys(&self) -> bool {
+        self.warning.is_some() && self.recovery_key.is_none()
+    }
+
     /// Writes the report, and its warning.
     pub(super) fn show(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
         output.show(self)?;
