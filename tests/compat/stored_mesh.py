@@ -210,7 +210,8 @@ def check_backup(shop: Shop, node: Node, recorded: Any) -> None:
     for original in shop.mesh.nodes:
         original.host.kill_all()
     backup, passphrase = shop.laptop.home / "backup.skein", shop.laptop.home / "passphrase"
-    node.skein("snapshot", "restore", backup, "--passphrase-file", passphrase, "--data-dir", node.data_dir)
+    flags = ("--take-over", "--passphrase-file", passphrase, "--data-dir", node.data_dir)
+    node.skein("snapshot", "restore", backup, *flags)
     node.start("node").wait_until_ready()
     until("the restored store is open", lambda: node.skein("get", "stock/0"))
     check_store(node.host, recorded)

@@ -138,6 +138,7 @@ async fn restore(mesh: &mut Mesh) -> anyhow::Result<()> {
     let node = &mesh.cluster.nodes[server];
     let (data, ip) = (node.data.display().to_string(), node.ip.to_string());
     mesh.restore_with(&[
+        "--take-over",
         "--data-dir",
         &data,
         "--name",

@@ -12,28 +12,28 @@ use crate::harness::{
     CommandOutput, Mesh, Node, SecureMesh, real_timeouts, skein, skein_with_input, until,
 };
 
-fn path(mesh: &Mesh, name: &str) -> String {
+pub(super) fn path(mesh: &Mesh, name: &str) -> String {
     mesh.dir.path().join(name).to_str().unwrap().to_owned()
 }
 
 /// Restores `file` into the data directory of `node`.
-fn restore(node: &Node, file: &str, flags: &[&str]) -> CommandOutput {
+pub(super) fn restore(node: &Node, file: &str, flags: &[&str]) -> CommandOutput {
     let data = node.data.to_str().unwrap();
     let command = ["snapshot", "restore", file, "--data-dir", data];
     let server = ["--name", &node.name, "--advertise", &node.ip.to_string()];
     skein(&[&command[..], &server, &["-o", "json"], flags].concat())
 }
 
-fn test_restore(file: &str, key: &str) -> CommandOutput {
+pub(super) fn test_restore(file: &str, key: &str) -> CommandOutput {
     skein(&["snapshot", "status", file, "--recovery-key-file", key])
 }
 
-fn create_key(mesh: &Mesh, file: &str, flags: &[&str]) -> CommandOutput {
+pub(super) fn create_key(mesh: &Mesh, file: &str, flags: &[&str]) -> CommandOutput {
     mesh.skein(&[&["snapshot", "key", "create", file, "-o", "json"], flags].concat())
 }
 
 #[track_caller]
-fn assert_reports(output: &CommandOutput, text: &str) {
+pub(super) fn assert_reports(output: &CommandOutput, text: &str) {
     assert!(output.stderr.contains(text), "{}", output.stderr);
 }
 
@@ -59,7 +59,7 @@ fn one_key_restores_snapshots_from_any_moment_of_a_removal() {
         }
         test_restore(&file, &key).ok();
         // While the keys fit, this fails only because the directory is not empty.
-        let restored = restore(&mesh.nodes[0], &file, &["--data-key-file", &copy]);
+        let restored = restore(&mesh.nodes[0], &file, &["--data-key-file", &copy, "--copy"]);
         restored.code == 3 && restored.stderr.contains("obsolete")
     });
     let saved = String::from_utf8_lossy(&fs::read(&file).unwrap()).into_owned();
@@ -70,8 +70,13 @@ fn one_key_restores_snapshots_from_any_moment_of_a_removal() {
 
     mesh.nodes[2].kill();
     let node = &mut mesh.nodes[0];
-    for (flags, has_agent) in [(&[][..], true), (&["--copy"], false)] {
+    for (flags, has_agent) in [(&["--take-over"][..], true), (&["--copy"], false)] {
         destroy(node);
+        let undecided = restore(node, &file, &["--recovery-key-file", &key]).exits(3);
+        for part in ["lists 1 agent,", "--take-over", "--copy"] {
+            assert_reports(&undecided, part);
+        }
+        restore(node, &file, &["--copy", "--take-over"]).exits(2);
         assert_reports(&restore(node, &file, flags).exits(3), "--recovery-key-file");
         assert!(!node.data.exists());
         restore(
@@ -102,7 +107,7 @@ fn every_kind_of_snapshot_uses_the_key_without_the_built_in_ca() {
     mesh.wait_formed();
     mesh.apply(&config(&mesh, &mesh.nodes[0]));
     assert_reports(
-        &mesh.skein(&["snapshot", "save", &file]).ok(),
+        &mesh.skein(&["snapshot", "save", &file]).exits(1),
         "no recovery key",
     );
     let data_keys = mesh.nodes[0].data.join("data-keys");
@@ -206,6 +211,9 @@ fn a_new_ca_restores_all_that_is_not_secret() {
     };
     wait_for_certificate(&mesh);
     mesh.skein(&["put", "a", "kept"]).ok();
+    // A new CA discards the agents, so the restore needs no decision about them.
+    let agent = mesh.add_agent(&[]);
+    mesh.nodes.remove(agent).kill();
     let [lost_key, key, file] = ["lost", "key", "snapshot"].map(|name| path(&mesh, name));
     create_key(&mesh, &lost_key, &[]).ok();
     mesh.skein_with_input(&["snapshot", "save", &file, "--with-keys"], PASSPHRASE)
@@ -215,11 +223,10 @@ fn a_new_ca_restores_all_that_is_not_secret() {
     let report = restore(&mesh.nodes[0], &file, &["--new-ca"]).ok().json();
     assert_eq!(report["secrets_without_key"], json!(["Secret/shop"]));
     let lost = &report["lost"];
+    let identities = lost["identities"].to_string();
     assert!(
-        lost["identities"][0]
-            .as_str()
-            .unwrap()
-            .starts_with("admin/")
+        identities.contains("\"admin/") && identities.contains("\"agent/n2"),
+        "{identities}"
     );
     assert_ne!(lost["tokens"], json!([]));
     assert_eq!(lost["records"][0], "certificates/internal-root");

@@ -65,7 +65,9 @@ fn one_file_restores_the_ca_the_secrets_the_agents_and_the_logins() {
     let save = ["snapshot", "save", &file, "--passphrase-file", &passphrase];
     viewer.skein(&save).exits(1);
     admin.skein(&save).ok();
-    admin.skein(&["snapshot", "save", &keyless]).ok();
+    admin
+        .skein(&["snapshot", "save", &keyless, "--keys-kept-separately"])
+        .ok();
     let keys = std::fs::read_to_string(mesh.nodes[0].data.join("data-keys")).unwrap();
     let saved = String::from_utf8_lossy(&std::fs::read(&file).unwrap()).into_owned();
     assert!(!saved.contains(keys.split_whitespace().last().unwrap()));
@@ -88,6 +90,7 @@ fn one_file_restores_the_ca_the_secrets_the_agents_and_the_logins() {
             "n1",
             "--advertise",
             &host,
+            "--take-over",
         ];
         skein_with_input(&arguments, passphrase)
     };

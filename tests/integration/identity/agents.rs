@@ -287,7 +287,8 @@ fn an_agent_follows_a_restored_mesh_back_to_an_older_config() {
     let text = |path: PathBuf| path.to_str().unwrap().to_owned();
     let [snapshot, old] = ["snapshot", "old"].map(|name| text(mesh.dir.path().join(name)));
     mesh.apply(&config("saved"));
-    mesh.skein(&["snapshot", "save", &snapshot]).ok();
+    mesh.skein(&["snapshot", "save", &snapshot, "--keys-kept-separately"])
+        .ok();
     mesh.apply(&config("later"));
 
     let server = &mut mesh.nodes[0];
@@ -295,7 +296,7 @@ fn an_agent_follows_a_restored_mesh_back_to_an_older_config() {
     std::fs::rename(&server.data, &old).unwrap();
     let restore = format!(
         "snapshot restore {snapshot} --data-dir {} --data-key-file {old}/data-keys --name n1 \
-         --advertise {}",
+         --advertise {} --take-over",
         text(server.data.clone()),
         server.ip
     );

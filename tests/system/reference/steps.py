@@ -203,7 +203,10 @@ def restore(deployment: Deployment, judge: Judge) -> None:
         until(f"the agent logs `{line}`", lambda line=line: line in agent.log()[logged:])
         deployment.replace_machine(place)
     node, key = deployment.nodes[first], laptop.home / "recovery.key"
-    report = node.host.json("snapshot", "restore", backup, f"--data-dir={node.data_dir}", f"--recovery-key-file={key}")
+    command = ("snapshot", "restore", backup, f"--data-dir={node.data_dir}", f"--recovery-key-file={key}")
+    undecided = node.host.attempt("skein", *command)
+    check(undecided.returncode == 3 and "--take-over" in undecided.stderr, "a restore takes the agent without a flag")
+    report = node.host.json(*command, "--take-over")
     judge.give_up_orders(since=backup_started)
     restored = time.time()
     deployment.boot(first, "init")

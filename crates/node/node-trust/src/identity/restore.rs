@@ -42,6 +42,12 @@ pub fn has_builtin_ca(image: &Image) -> bool {
     records::get(image, record_key::CA).is_some()
 }
 
+/// The number of agents that a mesh restored from `image` would contact.
+pub fn count_agents(image: &Image) -> usize {
+    let identities = stored::identities(image).into_iter();
+    identities.filter(|it| it.role == Role::Agent).count()
+}
+
 /// Removes the identities of all servers but `survivor`.
 pub fn remove_other_servers(image: Image, survivor: IdentityId) -> Image {
     remove(image, |it| it.role == Role::Server && it.id != survivor)

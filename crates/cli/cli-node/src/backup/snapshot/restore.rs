@@ -15,13 +15,13 @@ use node_base::options::fleet::AdvertisedHost;
 use node_config::staging::record::rollout_after_restore;
 use node_trust::identity::restore::new_ca::NewCa;
 use node_trust::identity::restore::{
-    IdentityRestoreError, RestoreOptions, RestoredServer, has_builtin_ca,
+    IdentityRestoreError, RestoreOptions, RestoredServer, count_agents, has_builtin_ca,
 };
 use node_trust::secrets::data_keys::DataKeyFile;
 use node_trust::secrets::missing::Undecryptable;
 use store_raft::{ArchiveInfo, RestoreError, create_cluster, prepare_restore, read_archive};
 
-use self::report::RestoreReport;
+use self::report::{Agents, RestoreReport};
 use super::passphrase::PassphraseSource;
 use super::status::unreadable;
 use super::unlock::{advice, open_envelope, read_data_keys, read_recovery_key, refused};
@@ -33,13 +33,16 @@ use crate::node::{act_as_owner, host_name};
 #[command(after_help = "\
 Examples:
   skein snapshot restore nightly.skein --data-dir /var/lib/skein --recovery-key-file recovery.key
+  skein snapshot restore nightly.skein --data-dir drill --recovery-key-file recovery.key --copy
   skein snapshot restore nightly.skein --data-dir /var/lib/skein --new-ca   # the keys are lost
   skein node --data-dir /var/lib/skein …    # then start it
   skein node --join 10.0.0.1:7946 …         # and the others, with empty data directories
 
 Restore on one machine only; the others replicate from it. Keys, history, config and leases
 with their remaining TTL are restored; the membership is not. An invalid file is refused with exit
-code 3 before the directory is touched, and a non-empty directory is never modified.")]
+code 3 before the directory is touched, and a non-empty directory is never modified.
+
+If the snapshot lists agents, pass --take-over when their mesh is lost, and --copy otherwise.")]
 pub struct Restore {
     /// Snapshot file
     file: PathBuf,
@@ -62,6 +65,9 @@ pub struct Restore {
     /// Leave the agents to the original mesh, for a drill or a test environment
     #[arg(long)]
     copy: bool,
+    /// Make the snapshot's agents switch to the restored mesh, because their own is lost
+    #[arg(long, conflicts_with = "copy")]
+    take_over: bool,
     /// The restored server's name, in a mesh with the built-in CA [default: the host name]
     #[arg(long)]
     name: Option<NodeName>,
@@ -84,6 +90,21 @@ pub struct Restore {
 }
 
 impl Restore {
+    /// A drill must not recruit production's agents by accident. A new CA discards them all.
+    fn check_agents(&self, agents: usize) -> Result<(), CommandError> {
+        if agents == 0 || self.copy || self.take_over || self.new_ca {
+            return Ok(());
+        }
+        let noun = if agents == 1 { "agent" } else { "agents" };
+        Err(refused(
+            &self.file,
+            format!(
+                "the snapshot lists {agents} {noun}, which would switch to the restored mesh; pass \
+                 --take-over if the original mesh is lost, or --copy for a drill or a test"
+            ),
+        ))
+    }
+
     /// The keys from `--data-key-file`, or else those in the snapshot.
     fn data_keys(
         &self,
@@ -153,6 +174,8 @@ impl Restore {
         let recovery_key = recovery_key.transpose()?;
         let read = read_archive(&self.file);
         let (info, mut image) = read.map_err(|error| unreadable(&self.file, &error))?;
+        let agents = count_agents(&image);
+        self.check_agents(agents)?;
         let mut keys = self.data_keys(&info, recovery_key.as_ref())?;
         if let Some(password) = new_password {
             let auth = password.set_in(image.auth());
@@ -203,7 +226,11 @@ impl Restore {
             active_rollout: rollout_after_restore(&image),
             lost,
             key_advice: self.key_advice(&info),
-            is_copy: self.copy,
+            agents: (agents > 0).then_some(if self.copy {
+                Agents::Left
+            } else {
+                Agents::TakenOver
+            }),
         })
     }
 }

@@ -35,8 +35,16 @@ pub(super) struct RestoreReport {
     /// How to obtain the keys of `secrets_without_key`.
     #[serde(skip)]
     pub(super) key_advice: String,
+    /// `None` if the snapshot lists no agent.
     #[serde(skip)]
-    pub(super) is_copy: bool,
+    pub(super) agents: Option<Agents>,
+}
+
+/// What becomes of the snapshot's agents, if the CA stays.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Agents {
+    Left,
+    TakenOver,
 }
 
 impl Report for RestoreReport {
@@ -105,14 +113,16 @@ impl RestoreReport {
                  tokens.",
                 self.data_dir
             )?;
-            let agents = if self.lost.is_some() {
-                "The CA is new: run `skein join --rejoin TOKEN` on each agent, and give \
-                 applications the output of `skein ca export`."
-            } else if self.is_copy {
-                "This copy has no agents; they stay with the original mesh."
-            } else {
-                "The snapshot's agents follow this mesh if none of their own servers responds. For a \
-                 drill, do not start it: restore again with --copy."
+            let agents = match self.agents {
+                _ if self.lost.is_some() => {
+                    "The CA is new: run `skein join --rejoin TOKEN` on each agent, and give \
+                     applications the output of `skein ca export`."
+                }
+                Some(Agents::Left) => "This copy has no agents; they stay with the original mesh.",
+                Some(Agents::TakenOver) => {
+                    "The snapshot's agents follow this mesh if none of their own servers responds."
+                }
+                None => return Ok(()),
             };
             return writeln!(out, "{agents}");
         }
