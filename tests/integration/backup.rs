@@ -1,5 +1,6 @@
 //! Snapshots, restore and disaster recovery.
 
+mod defaults;
 mod recovery;
 mod recovery_key;
 mod secure_mesh;

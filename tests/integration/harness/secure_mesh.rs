@@ -67,8 +67,10 @@ impl SecureMesh {
     fn start_in(mesh: Mesh, servers: usize, init_flags: &[&str], node_flags: &[&str]) -> Self {
         testkit::machine::admit(servers);
         let mut mesh = Self::unfounded(mesh, node_flags);
-        let founder = mesh.prepare(&[&["init"], init_flags].concat());
+        // No other mesh calls a new subnet, so the first start need not listen for one.
+        let founder = mesh.prepare(&[&["init", "--new-mesh"], init_flags].concat());
         mesh.add(founder);
+        mesh.nodes[0].set_subcommand(&[&["init"], init_flags].concat());
         let token = mesh.init_token();
         for _ in 1..servers {
             let server = mesh.prepare_join(&token);

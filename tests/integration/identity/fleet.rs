@@ -115,6 +115,7 @@ fn a_running_agent_follows_a_restore_that_predates_its_keys_but_never_a_copy() {
             &node.name,
             "--advertise",
             &ip,
+            "--take-over",
         ];
         skein(
             &[
@@ -235,14 +236,22 @@ fn a_removed_node_and_login_stay_locked_out_after_a_thousand_more_removals() {
 fn a_lone_server_that_founds_a_second_mesh_is_not_ready_while_its_agent_looks_for_it() {
     real_timeouts();
     let mut mesh = SecureMesh::start(1);
-    mesh.add_agent(&[]);
+    let agent = mesh.add_agent(&[]);
+    let agent = mesh.nodes[agent].ip;
     let server = &mut mesh.nodes[0];
     server.kill();
     std::fs::remove_dir_all(&server.data).unwrap();
+    let refused = server.run_to_exit().exits(3).stderr;
+    assert!(refused.contains(&format!("from {agent};")), "{refused}");
+
+    server.set_subcommand(&["init", "--new-mesh"]);
     server.start();
     until("it names the cause", || {
         server
             .admin("/ready")
             .is_some_and(|page| page.status == 503 && page.body.contains("another mesh"))
+    });
+    until("it accepts writes all the same", || {
+        server.skein(&["put", "a", "b"]).code == 0
     });
 }

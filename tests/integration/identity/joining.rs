@@ -250,3 +250,32 @@ fn a_token_does_not_stay_in_the_process_list() {
     let arguments = String::from_utf8(arguments).unwrap();
     assert!(arguments.contains("join") && !arguments.contains(&token));
 }
+
+#[test]
+fn init_on_a_server_that_lost_its_directory_names_the_mesh_and_a_way_back() {
+    real_timeouts();
+    let mut mesh = SecureMesh::start(3);
+    mesh.skein(&["put", "kept", "yes"]).ok();
+    let [lost, second, third] = &mut mesh.nodes[..] else {
+        panic!("three nodes");
+    };
+    lost.kill();
+    std::fs::remove_dir_all(&lost.data).unwrap();
+    // On a loaded machine, one of the servers may be late.
+    until("`init` names both servers", || {
+        let refused = lost.run_to_exit().exits(3).stderr;
+        assert!(refused.contains("`skein member remove n1`"), "{refused}");
+        refused.contains(&format!("from {}, {};", second.ip, third.ip))
+    });
+    assert!(!lost.data.exists());
+
+    until("the lost server is removed", || {
+        second.skein(&["member", "remove", "n1"]).code == 0
+    });
+    let token = second.skein(&["token", "create", "--role", "server"]).ok();
+    lost.set_subcommand(&["join", token.stdout.trim()]);
+    lost.start();
+    until("it has the mesh's data", || {
+        lost.skein(&["get", "kept"]).stdout == "yes\n"
+    });
+}

@@ -15,6 +15,9 @@ pub struct GetKeyResponse {
     /// Empty if the mesh has no recovery key.
     #[prost(string, tag = "1")]
     pub public_key: ::prost::alloc::string::String,
+    /// Whether `skein init` created the key, so that replacing it needs no confirmation.
+    #[prost(bool, tag = "2")]
+    pub is_initial: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetKeyRequest {
@@ -27,6 +30,9 @@ pub struct SetKeyRequest {
     /// Optional: shows that the caller already has the mesh's current data key.
     #[prost(string, tag = "3")]
     pub proof: ::prost::alloc::string::String,
+    /// Set by `skein init`; see `GetKeyResponse.is_initial`.
+    #[prost(bool, tag = "4")]
+    pub is_initial: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetKeyResponse {}

@@ -10,6 +10,9 @@ pub const CA: &str = "identity/ca";
 pub const ANCHOR: &str = "identity/anchor";
 /// The [`RecoveryPublicKey`](crate::RecoveryPublicKey), if the mesh has one.
 pub const RECOVERY: &str = "identity/recovery";
+/// The [`RecoveryPublicKey`](crate::RecoveryPublicKey) that `skein init` created. It stays when
+/// [`RECOVERY`] is replaced.
+pub const INITIAL_RECOVERY: &str = "identity/initial-recovery";
 /// The [`Restoration`](crate::Restoration) of a mesh that was restored with its recovery key.
 pub const RESTORATION: &str = "identity/restoration";
 /// The [`GossipRecord`](crate::GossipRecord). Its secret is [`GossipKeys`](crate::GossipKeys).

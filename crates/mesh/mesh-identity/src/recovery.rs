@@ -34,8 +34,8 @@ pub enum ParseRecoveryKeyError {
     NotAKey(&'static str),
     /// It is the public half, where the private one is needed.
     #[error(
-        "this is the public half of a recovery key; use the file that `skein snapshot key create` \
-         or `skein provision` wrote"
+        "this is the public half of a recovery key; use the key that `skein init` showed, or the \
+         file that `skein snapshot key create` or `skein provision` wrote"
     )]
     PublicHalf,
     /// A character is wrong, missing or extra.

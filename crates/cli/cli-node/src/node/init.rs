@@ -9,17 +9,23 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use cli_base::client::options::{OutputFlag, duration, variable};
-use cli_base::error::CommandError;
+use cli_base::client::recovery_key::mesh_key;
+use cli_base::client::session::{Session, block_on};
+use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Format, Output};
 use cli_base::prompt::is_interactive;
+use control_api::backup::SetKeyRequest;
+use control_api::backup::recovery_client::RecoveryClient;
 use control_api::identity::CreateTokenRequest;
 use control_api::identity::identity_client::IdentityClient;
 use mesh_identity::{
-    CERTIFICATE_TTL_MAX, CERTIFICATE_TTL_MIN, Role, TOKEN_TTL_DEFAULT, TrustDomain,
+    CERTIFICATE_TTL_MAX, CERTIFICATE_TTL_MIN, RecoveryKey, Role, TOKEN_TTL_DEFAULT, TrustDomain,
 };
 use model::{Host, MeshId};
 use node_base::options::NodeOptions;
-use node_trust::identity::founding::{FIRST_TOKEN_USES, FoundingOptions};
+use node_trust::identity::founding::{
+    FIRST_TOKEN_USES, FoundingOptions, add_initial_recovery_key, found_mesh,
+};
 use proxy_config::Time;
 
 use self::report::InitReport;
@@ -28,6 +34,12 @@ use super::flags::Node;
 use super::owner::act_as_owner;
 use super::standalone::{self, ServeRecord};
 use super::{Settings, own_session, preflight};
+
+/// A mesh calls a server that does not respond at least once a second, and in several ways, so this
+/// also allows for a lost datagram.
+const LISTEN_TIME: Duration = Duration::from_millis(1200);
+const KEY_NOT_SET: &str = "failed to give the mesh the recovery key above, so create another with \
+                           `skein snapshot key create FILE`";
 
 /// Found a secure mesh, and run its first node
 #[derive(Debug, clap::Args)]
@@ -39,6 +51,9 @@ Examples:
 It prints the `skein join` command for the other servers. All ports are authenticated, and by
 default listen on all interfaces, or only on the advertised address if that is loopback. The name
 and --advertise are remembered.
+
+On a terminal it also shows the recovery key, once. Keep it: backups need it. Without a terminal,
+run `skein snapshot key create FILE` before the first backup.
 
 The data directory of `skein serve` becomes the first server, with its config and certificates. On
 any other that is already set up, it just runs the node; on a terminal, a lone server then prints a
@@ -52,6 +67,9 @@ pub struct Init {
     /// Lifetime of the certificates of nodes and logins
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = certificate_ttl)]
     certificate_ttl: Duration,
+    /// Found a mesh even if the nodes of another one are calling this address
+    #[arg(long)]
+    new_mesh: bool,
     #[command(flatten)]
     format: OutputFlag,
     #[command(flatten)]
@@ -95,19 +113,57 @@ impl Init {
         act_as_owner(&options.data_dir)?;
         preflight::check_common_ports(&options.addresses)?;
         preflight::check_store_ports(&options.addresses)?;
+        if !self.new_mesh {
+            block_on(Box::pin(check_no_other_mesh(&options)))?;
+        }
         let founding = FoundingOptions {
             trust_domain: self.trust_domain,
             certificate_ttl: self.certificate_ttl,
         };
-        let token = node_trust::identity::founding::found_mesh(&options, &founding);
+        let token = found_mesh(&options, &founding);
         let token = token.map_err(|error| CommandError::failed(error.to_string()))?;
-        // The mesh exists now, so it runs even if standard output is closed.
-        let _ = output.stream(&InitReport {
+        let report = InitReport {
             token: (!is_output_journal()).then(|| token.encode()),
+            lacks_recovery_key: true,
             ..InitReport::new(&options, true)?
-        });
+        };
+        if let Some(key) = show(report, output) {
+            add_initial_recovery_key(&options.data_dir, key.public_key())
+                .map_err(|error| CommandError::failed(format!("{KEY_NOT_SET}: {error}")))?;
+        }
         node.resolve_first(&host)
     }
+}
+
+/// Keeps a server that has lost its data directory from founding a second mesh.
+async fn check_no_other_mesh(options: &NodeOptions) -> Result<(), CommandError> {
+    let gossip = &options.addresses.gossip.listen[0];
+    let Some(callers) = preflight::callers(gossip, LISTEN_TIME).await? else {
+        return Ok(());
+    };
+    Err(CommandError::new(
+        ErrorKind::Refused,
+        format!(
+            "{data_dir} holds no mesh, but an existing mesh is calling this machine from \
+             {callers}; if this node has another data directory, pass it as --data-dir; if that is \
+             lost, run `skein member remove {name}` and `skein token create --role server` on \
+             another server, and then `skein join TOKEN` here; if the other servers have no \
+             quorum, run `skein recover` on one first; if none is left, use `skein snapshot \
+             restore`; to found a separate mesh, pass --new-mesh",
+            data_dir = options.data_dir.display(),
+            name = options.name
+        ),
+    ))
+}
+
+/// Prints `report`. A new mesh gets a recovery key only if a terminal shows it, since a file or a
+/// journal must never hold it. Returns that key, for the caller to give to the mesh.
+fn show(mut report: InitReport, output: &mut Output<'_>) -> Option<RecoveryKey> {
+    let key = (report.is_new && report.lacks_recovery_key && output.is_terminal())
+        .then(RecoveryKey::generate);
+    report.recovery_private_key = key.as_ref().map(RecoveryKey::encode);
+    // The mesh exists now, so it runs even if standard output is closed.
+    output.stream(&report).ok().and(key)
 }
 
 /// Runs a node that is set up. A token goes only to a user at a terminal, since a log would get one at
@@ -190,19 +246,44 @@ async fn invite(
     options: NodeOptions,
     format: Format,
 ) -> Result<(), CommandError> {
-    if !is_output_journal()
-        && let Err(error) = Box::pin(add_token(&mut report, &options)).await
-    {
-        tracing::warn!(%error, "failed to create a token for more servers");
+    let session = Box::pin(own_session::open(&options)).await;
+    let completed = match &session {
+        Ok(session) => Box::pin(complete(&mut report, session))
+            .await
+            .map_err(|it| it.message),
+        Err(error) => Err(error.message.clone()),
+    };
+    if let Err(error) = completed {
+        tracing::warn!(error, "failed to create a token for more servers");
     }
-    let _ = Output::standard(format).stream(&report);
+    let key = show(report, &mut Output::standard(format));
+    if let (Some(key), Ok(session)) = (key, session)
+        && let Err(error) = Box::pin(set_recovery_key(&key, &session)).await
+    {
+        tracing::error!(%error, "{KEY_NOT_SET}");
+    }
     Ok(())
 }
 
-async fn add_token(report: &mut InitReport, options: &NodeOptions) -> Result<(), CommandError> {
-    let session = Box::pin(own_session::open(options)).await?;
+async fn set_recovery_key(key: &RecoveryKey, session: &Session) -> Result<(), CommandError> {
+    let request = &SetKeyRequest {
+        public_key: key.public_key().to_string(),
+        is_initial: true,
+        ..SetKeyRequest::default()
+    };
+    let call = |channel| async move { RecoveryClient::new(channel).set_key(request.clone()).await };
+    session.store().write(call).await?;
+    Ok(())
+}
+
+/// Adds what only the running mesh knows, and a token.
+async fn complete(report: &mut InitReport, session: &Session) -> Result<(), CommandError> {
     // The credentials of a restored mesh lack its id at its first start.
     report.mesh_id = MeshId(session.status().await?.mesh_id).to_string();
+    report.lacks_recovery_key = mesh_key(session).await?.is_none();
+    if is_output_journal() {
+        return Ok(());
+    }
     let call = |channel| async move {
         let request = CreateTokenRequest {
             role: Role::Server.to_api(),

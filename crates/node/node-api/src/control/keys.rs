@@ -9,7 +9,7 @@ use control_api::backup::{
 use mesh_identity::{RecoveryPublicKey, record_key};
 use node_trust::records::{self, Change, Records};
 use node_trust::secrets::data_keys::DataKeys;
-use node_trust::secrets::envelope::recovery_key;
+use node_trust::secrets::envelope::{has_initial_recovery_key, recovery_key};
 use rpc::CommonName;
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Image};
@@ -37,8 +37,11 @@ impl Keys for KeysService {
 
 impl Recovery for KeysService {
     async fn get_key(&self, _: Request<GetKeyRequest>) -> Result<Response<GetKeyResponse>, Status> {
-        let public_key = current_key(&self.records.image().await?);
-        Ok(Response::new(GetKeyResponse { public_key }))
+        let image = self.records.image().await?;
+        Ok(Response::new(GetKeyResponse {
+            public_key: current_key(&image),
+            is_initial: has_initial_recovery_key(&image),
+        }))
     }
 
     async fn set_key(
@@ -50,6 +53,7 @@ impl Recovery for KeysService {
             public_key,
             replaces,
             proof,
+            is_initial,
         } = request.get_ref();
         if proof.is_empty() {
             check_may_export(&image, &request).map_err(|status| Proposed::No.mark(status))?;
@@ -64,11 +68,14 @@ impl Recovery for KeysService {
         let current = current_key(&image);
         if current != *public_key {
             let revision = records::get(&image, record_key::RECOVERY).map_or(0, |it| it.revision);
-            let change = Change::new().expect(record_key::RECOVERY, revision).put(
+            let mut change = Change::new().expect(record_key::RECOVERY, revision).put(
                 record_key::RECOVERY,
                 &key,
                 None,
             );
+            if *is_initial {
+                change = change.put(record_key::INITIAL_RECOVERY, &key, None);
+            }
             if current != *replaces || !self.records.commit(change).await? {
                 return Err(refusal(
                     "another recovery key was set meanwhile; see `skein snapshot key show`",

@@ -92,6 +92,21 @@ pub fn found_mesh(options: &NodeOptions, mesh: &FoundingOptions) -> Result<Token
     Ok(token)
 }
 
+/// Gives a recovery key to the mesh that [`found_mesh`] has set up, before its node first runs. This
+/// is a step of its own, so that no interruption leaves a mesh with a key that its user never saw.
+/// Blocks.
+///
+/// # Errors
+/// [`FoundingError`].
+pub fn add_initial_recovery_key(
+    data_dir: &Path,
+    key: RecoveryPublicKey,
+) -> Result<(), FoundingError> {
+    let mut founding = Founding::read(data_dir).map_err(|source| file_error(data_dir, source))?;
+    (founding.recovery_key, founding.is_recovery_key_initial) = (Some(key), true);
+    founding.save(data_dir)
+}
+
 /// Like [`found_mesh`], without a token.
 ///
 /// # Errors
@@ -163,6 +178,7 @@ fn found(
         founder,
         tokens,
         recovery_key,
+        is_recovery_key_initial: false,
     };
     founding.save(&options.data_dir)?;
     Ok(directory.save(&credentials)?)
@@ -199,32 +215,35 @@ pub struct Founding {
     #[serde(default)]
     tokens: Vec<TokenRecord>,
     recovery_key: Option<RecoveryPublicKey>,
+    #[serde(default)]
+    is_recovery_key_initial: bool,
 }
 
 impl Founding {
     /// The unfinished founding of the identity `id`. One that was interrupted before it wrote its
     /// credentials does not count, because the directory may have joined another mesh since.
     pub fn load(data_dir: &Path, id: IdentityId) -> Result<Option<Self>, FoundingError> {
-        let path = data_dir.join(FILE);
-        // A parser's error could quote a key.
-        let damaged =
-            || io::Error::other("it is damaged; move the data directory aside and start again");
-        let parse = |json: &[u8]| {
-            let stored = serde_json::from_slice(json)?;
-            serde_json::from_value::<Self>(legacy::upgrade_founding(stored))
-        };
-        let loaded = std::fs::read(&path).and_then(|json| parse(&json).map_err(|_| damaged()));
-        match loaded {
+        match Self::read(data_dir) {
             Ok(founding) => Ok((founding.founder.id == id).then_some(founding)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(source) => Err(FoundingError::File { path, source }),
+            Err(source) => Err(file_error(data_dir, source)),
         }
     }
 
+    fn read(data_dir: &Path) -> io::Result<Self> {
+        let json = std::fs::read(data_dir.join(FILE))?;
+        let parsed = serde_json::from_slice(&json)
+            .and_then(|stored| serde_json::from_value(legacy::upgrade_founding(stored)));
+        // A parser's error could quote a key.
+        parsed.map_err(|_| {
+            io::Error::other("it is damaged; move the data directory aside and start again")
+        })
+    }
+
     fn save(&self, data_dir: &Path) -> Result<(), FoundingError> {
-        let (path, json) = (data_dir.join(FILE), serde_json::to_vec(self));
-        let saved = atomic_file::replace(&path, &json.expect("records are plain data"));
-        saved.map_err(|source| FoundingError::File { path, source })
+        let json = serde_json::to_vec(self).expect("records are plain data");
+        let saved = atomic_file::replace(&data_dir.join(FILE), &json);
+        saved.map_err(|source| file_error(data_dir, source))
     }
 
     /// Returns once the mesh has its records and authenticates its clients.
@@ -265,6 +284,9 @@ impl Founding {
         }
         if let Some(key) = &self.recovery_key {
             change = change.put(record_key::RECOVERY, key, None);
+            if self.is_recovery_key_initial {
+                change = change.put(record_key::INITIAL_RECOVERY, key, None);
+            }
         }
         Ok(change)
     }
@@ -287,6 +309,11 @@ impl Founding {
             })?;
             std::fs::File::open(data_dir)?.sync_all()
         });
-        deleted.map_err(|source| Status::internal(FoundingError::File { path, source }.to_string()))
+        deleted.map_err(|source| Status::internal(file_error(data_dir, source).to_string()))
     }
+}
+
+fn file_error(data_dir: &Path, source: io::Error) -> FoundingError {
+    let path = data_dir.join(FILE);
+    FoundingError::File { path, source }
 }

@@ -93,6 +93,12 @@ pub fn recovery_key(image: &Image) -> Option<RecoveryPublicKey> {
     records::get(image, record_key::RECOVERY)?.decode()
 }
 
+/// Whether the mesh still uses the recovery key that `skein init` created.
+pub fn has_initial_recovery_key(image: &Image) -> bool {
+    let initial = records::get(image, record_key::INITIAL_RECOVERY).and_then(|it| it.decode());
+    initial.is_some() && initial == recovery_key(image)
+}
+
 /// Puts an envelope into every snapshot of `store`, whichever client or task requests it.
 pub fn add_to_snapshots(store: &Store, keys: DataKeys) {
     store.set_envelope_source(move |image| {

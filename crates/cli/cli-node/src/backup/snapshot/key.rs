@@ -45,11 +45,13 @@ Examples:
   skein snapshot key create new.key --replace
 
 Every later snapshot restores with this file, whichever keys and servers change. No node has a copy,
-so keep it safe, and apart from the snapshots.")]
+so keep it safe, and apart from the snapshots. The first such key takes the place of the one that
+`skein init` showed, which earlier snapshots still need.")]
 pub struct Create {
     /// File to create for the private half; it is never overwritten
     file: PathBuf,
-    /// Replace the mesh's recovery key. Earlier snapshots still need the old one
+    /// Replace the key of an earlier `create` or of `skein provision`. Earlier snapshots still need
+    /// the old one
     #[arg(long)]
     replace: bool,
     /// A server's current `data-keys` file, as proof of access in place of an admin login or root's
@@ -82,14 +84,18 @@ impl MeshCommand for Create {
             ));
         }
         let current = mesh_key(session).await?;
-        if let Some(current) = current.as_ref().filter(|_| !self.replace) {
+        if let Some(current) = current
+            .as_ref()
+            .filter(|it| !self.replace && !it.is_initial)
+        {
             let message = format!(
                 "the mesh already has the recovery key {}; pass --replace to use a new one for \
                  later snapshots",
-                current.id()
+                current.public_key.id()
             );
             return Err(CommandError::new(ErrorKind::Refused, message));
         }
+        let current = current.map(|it| it.public_key);
         let key = RecoveryKey::generate();
         let report = KeyReport::new(key.public_key());
         let request = &self.request(current.as_ref(), &report.public_key)?;
@@ -135,6 +141,7 @@ impl Create {
             public_key,
             replaces,
             proof,
+            is_initial: false,
         })
     }
 
@@ -163,7 +170,7 @@ impl MeshCommand for Show {
                 "the mesh has no recovery key; run `skein snapshot key create FILE`",
             )
         })?;
-        output.show(&KeyReport::new(key))
+        output.show(&KeyReport::new(key.public_key))
     }
 }
 

@@ -1,4 +1,4 @@
-//! What `skein init` prints: the mesh, its address, and the commands to run next.
+//! What `skein init` prints: the mesh, its address, its recovery key, and the commands to run next.
 
 use std::io::{self, Write};
 
@@ -15,6 +15,8 @@ use crate::node::machine;
 #[derive(Serialize)]
 pub(super) struct InitReport {
     pub(super) token: Option<String>,
+    /// Set only for a terminal.
+    pub(super) recovery_private_key: Option<String>,
     pub(super) data_dir: String,
     pub(super) mesh_id: String,
     pub(super) address: String,
@@ -23,6 +25,8 @@ pub(super) struct InitReport {
     pub(super) doubt: Option<String>,
     #[serde(skip)]
     pub(super) is_new: bool,
+    #[serde(skip)]
+    pub(super) lacks_recovery_key: bool,
     /// sudo keeps its arguments in the process list, so a token must not be among them.
     #[serde(skip)]
     pub(super) is_under_sudo: bool,
@@ -38,6 +42,7 @@ impl InitReport {
             || (!others.is_empty()).then(|| format!("This machine also has {}", others.join(", ")));
         Ok(Self {
             token: None,
+            recovery_private_key: None,
             data_dir: options.data_dir.display().to_string(),
             mesh_id: credentials
                 .iter()
@@ -46,8 +51,30 @@ impl InitReport {
             address: host.to_string(),
             doubt: machine::mismatch(&host).or_else(alternatives),
             is_new,
+            lacks_recovery_key: false,
             is_under_sudo: std::env::var_os("SUDO_USER").is_some(),
         })
+    }
+
+    fn write_recovery_key(&self, out: &mut dyn Write, flag: &str) -> io::Result<()> {
+        if let Some(key) = &self.recovery_private_key {
+            writeln!(
+                out,
+                "Keep this recovery key safe, off this machine. Backups need it, and it is shown only now:"
+            )?;
+            writeln!(out)?;
+            writeln!(out, "  {key}")?;
+        } else if self.lacks_recovery_key {
+            writeln!(
+                out,
+                "Backups need a recovery key. Create one, and keep the file safe, off this machine:"
+            )?;
+            writeln!(out)?;
+            writeln!(out, "  skein snapshot key create recovery.key{flag}")?;
+        } else {
+            return Ok(());
+        }
+        writeln!(out)
     }
 }
 
@@ -96,6 +123,7 @@ impl Report for InitReport {
         )?;
         writeln!(out)?;
         writeln!(out, "  skein token create{flag} --role admin")?;
-        writeln!(out)
+        writeln!(out)?;
+        self.write_recovery_key(out, &flag)
     }
 }
