@@ -4,6 +4,7 @@
 
 mod backoff;
 mod blocking;
+mod descriptors;
 mod executor;
 mod priority;
 mod shutdown;
@@ -13,6 +14,7 @@ mod tasks;
 
 pub use backoff::Backoff;
 pub use blocking::{THREAD_KEEP_ALIVE, block_in_place};
+pub use descriptors::{is_exhausted, leave_descriptors};
 pub use executor::Executor;
 pub use priority::{lower_thread_priority, run_low_priority};
 pub use shutdown::{

@@ -11,13 +11,12 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
-use std::os::fd::{AsFd, AsRawFd as _};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::process::{Resource, getrlimit};
 pub(crate) use socket_store::{Endpoint as BindAddress, Transport};
 use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 use tokio::time::{Instant, sleep};
@@ -292,32 +291,13 @@ fn start(socket: Socket, transport: Transport) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Fails if fewer than `reserved` descriptors are left beside this new one.
-pub(crate) fn leave_descriptors(new: &impl AsFd, reserved: u64) -> io::Result<()> {
-    // A new descriptor has the lowest free number, so all below it are in use.
-    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let used = u64::from(new.as_fd().as_raw_fd().unsigned_abs());
-    match used < limit - reserved.min(limit / 4) {
-        true => Ok(()),
-        false => Err(Errno::MFILE.into()),
-    }
-}
-
-/// Whether this node lacks descriptors or memory, which says nothing about any peer.
-pub(crate) fn is_exhausted(error: &io::Error) -> bool {
-    matches!(
-        Errno::from_io_error(error),
-        Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM)
-    )
-}
-
 fn open(BindAddress { transport, address }: BindAddress) -> io::Result<Socket> {
     let (kind, protocol) = match transport {
         Transport::Tcp => (Type::STREAM, Protocol::TCP),
         Transport::Udp => (Type::DGRAM, Protocol::UDP),
     };
     let socket = Socket::new(Domain::for_address(address), kind, Some(protocol))?;
-    leave_descriptors(&socket, RESERVED_FDS)?;
+    lifecycle::leave_descriptors(&socket, RESERVED_FDS)?;
     if transport == Transport::Tcp {
         // A previous process's connections in TIME_WAIT must not block the address. On a UDP socket
         // this option would let other processes take the address.

@@ -26,7 +26,6 @@ use crate::cluster::pool::{
 };
 use crate::cluster::reachability::Reach;
 use crate::cluster::shared::Permit;
-use crate::net::bind::{is_exhausted, leave_descriptors};
 use crate::net::io::{Alpn, HandshakeError, Stream};
 use crate::net::proxy_protocol::encode_header;
 use crate::net::timer::{Elapsed, Timer, earlier};
@@ -252,7 +251,7 @@ async fn open(
     let (stream, link) = match result.await {
         Ok(Ok(established)) => established,
         Ok(Err(error @ ConnectError::NoCertificate)) => return Err(error),
-        Ok(Err(ConnectError::Failed(error))) if is_exhausted(&error) => {
+        Ok(Err(ConnectError::Failed(error))) if lifecycle::is_exhausted(&error) => {
             counters.connection_overflows.increment();
             return Err(ConnectError::Overflow);
         }
@@ -422,7 +421,7 @@ async fn connect_socket(
 ) -> io::Result<TcpStream> {
     let (dialer, path) = (&upstream.shared.dialer, endpoint.socket.as_deref());
     let stream = dialer.connect_by(access, endpoint.address, path).await?;
-    leave_descriptors(&stream, RESERVED_FDS)?;
+    lifecycle::leave_descriptors(&stream, RESERVED_FDS)?;
     if path.is_some() {
         return Ok(stream);
     }

@@ -12,7 +12,6 @@ use super::Upstream;
 use crate::cluster::outlier::counters::AttemptOutcome;
 use crate::cluster::pool::OpenConnection;
 use crate::cluster::shared::Permit;
-use crate::net::bind::is_exhausted;
 use crate::stats::flags::ResponseFlag;
 
 /// How many sessions with a reply are outweighed by one that a working endpoint left without.
@@ -43,7 +42,7 @@ pub(crate) fn open_udp(
         false => Err(io::ErrorKind::PermissionDenied.into()),
     };
     let socket = socket.map_err(|error| {
-        if is_exhausted(&error) {
+        if lifecycle::is_exhausted(&error) {
             counters.connection_overflows.increment();
             return ResponseFlag::UpstreamOverflow;
         }
