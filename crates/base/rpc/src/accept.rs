@@ -6,12 +6,15 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::OwnedSemaphorePermit;
 
+use crate::clients::Clients;
 use crate::threads::{self, HANDSHAKES};
 
 /// The listen backlog, capped by `somaxconn`. The usual 128 fills within milliseconds when many
@@ -24,11 +27,22 @@ const WAITING_MAX: usize = 2048;
 /// The connections that start before their handshakes, and the runtime's other tasks, get to run.
 const STARTS_PER_YIELD: u32 = 16;
 
-type Connection = (TcpStream, SocketAddr);
+/// The descriptors that a port with a limit leaves to the log and Raft, whatever else has used up
+/// the others. The proxy leaves more.
+const RESERVED_FDS: u64 = 32;
+
+/// An accepted connection.
+pub(crate) struct Connection {
+    pub(crate) stream: TcpStream,
+    pub(crate) client: SocketAddr,
+    /// Counts the descriptor towards the port's limit.
+    pub(crate) permit: OwnedSemaphorePermit,
+}
 
 /// The connections of a listener that are not being served yet.
 pub(crate) struct AcceptQueue {
     listener: TcpListener,
+    clients: Arc<Clients>,
     waiting: VecDeque<Connection>,
     started: u32,
     has_tls: bool,
@@ -37,11 +51,12 @@ pub(crate) struct AcceptQueue {
 }
 
 impl AcceptQueue {
-    pub(crate) fn new(listener: TcpListener, has_tls: bool) -> Self {
+    pub(crate) fn new(listener: TcpListener, clients: Arc<Clients>, has_tls: bool) -> Self {
         // The socket is already listening, so this only raises the backlog. The port works without it.
         let _ = SockRef::from(&listener).listen(BACKLOG);
         Self {
             listener,
+            clients,
             waiting: VecDeque::new(),
             started: 0,
             has_tls,
@@ -67,21 +82,35 @@ impl AcceptQueue {
             self.close_abandoned();
         }
         while self.waiting.len() < WAITING_MAX
-            && let Some(Ok(connection)) = self.listener.accept().now_or_never()
+            && let Some(permit) = self.clients.try_acquire()
+            && let Some(Ok(connection)) = self.accept(permit).now_or_never()
         {
             self.waiting.push_back(connection);
         }
         let Some(newest) = self.waiting.pop_back() else {
             self.started = 0;
-            return self.listener.accept().await;
+            let permit = self.clients.acquire().await;
+            return self.accept(permit).await;
         };
         self.started += 1;
         Ok(newest)
     }
 
+    async fn accept(&mut self, permit: OwnedSemaphorePermit) -> io::Result<Connection> {
+        let (stream, client) = self.listener.accept().await?;
+        if self.clients.is_limited() {
+            lifecycle::leave_descriptors(&stream, RESERVED_FDS)?;
+        }
+        Ok(Connection {
+            stream,
+            client,
+            permit,
+        })
+    }
+
     /// Closes the oldest connections, as far as their clients have given up.
     fn close_abandoned(&mut self) {
-        let is_abandoned = |(stream, _): &Connection| {
+        let is_abandoned = |Connection { stream, .. }: &Connection| {
             let ready = stream.ready(tokio::io::Interest::READABLE).now_or_never();
             ready.is_some_and(|ready| ready.is_ok_and(|ready| ready.is_read_closed()))
         };
@@ -93,12 +122,18 @@ impl AcceptQueue {
     /// Stops listening, and returns the connections that were already established.
     pub(crate) fn close(mut self) -> impl Iterator<Item = Connection> {
         if let Ok(listener) = self.listener.into_std() {
-            while let Ok((stream, client)) = listener.accept() {
+            while let Some(permit) = self.clients.try_acquire()
+                && let Ok((stream, client)) = listener.accept()
+            {
                 let stream = stream.set_nonblocking(true).map(|()| stream);
                 let Ok(stream) = stream.and_then(TcpStream::from_std) else {
                     break;
                 };
-                self.waiting.push_back((stream, client));
+                self.waiting.push_back(Connection {
+                    stream,
+                    client,
+                    permit,
+                });
             }
         }
         self.waiting.into_iter()
@@ -107,7 +142,6 @@ impl AcceptQueue {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
@@ -115,7 +149,7 @@ mod tests {
     async fn burst(count: u32) -> (AcceptQueue, Vec<std::net::TcpStream>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let mut queue = AcceptQueue::new(listener, false);
+        let mut queue = AcceptQueue::new(listener, Arc::default(), false);
         let connect = |_| std::net::TcpStream::connect(address).unwrap();
         let clients = (0..=count).map(connect).collect();
         // The runtime has to notice that the listener is ready.
@@ -130,7 +164,10 @@ mod tests {
         let flag = Arc::clone(&has_run);
         tokio::spawn(async move { flag.store(true, Ordering::Relaxed) });
         for client in clients.iter().rev().take(STARTS_PER_YIELD as usize + 1) {
-            assert_eq!(queue.next().await.unwrap().1, client.local_addr().unwrap());
+            assert_eq!(
+                queue.next().await.unwrap().client,
+                client.local_addr().unwrap()
+            );
         }
         assert!(has_run.load(Ordering::Relaxed));
     }

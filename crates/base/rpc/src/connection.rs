@@ -14,6 +14,7 @@ use tokio::time::Sleep;
 
 pub(crate) mod preamble;
 
+use crate::clients::SHED_LINGER;
 use crate::memory::budget::ConnectionBudget;
 use crate::mismatch::MismatchCounter;
 use preamble::Preamble;
@@ -102,9 +103,11 @@ impl<S: AsyncRead + Unpin> Connection<S> {
 
     /// Discards input until the client closes too, or the linger time is up.
     fn poll_linger(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let is_shed = self.budget.client().is_some_and(|it| it.is_shed());
+        let time = if is_shed { SHED_LINGER } else { LINGER };
         let linger = self
             .linger
-            .get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER)));
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep(time)));
         let mut scratch = [0; 4096];
         while linger.as_mut().poll(context).is_pending() {
             let mut discarded = ReadBuf::new(&mut scratch);

@@ -5,10 +5,12 @@
 //! and the node passes in a [`Handler`].
 
 mod accept;
+mod clients;
 mod connection;
 mod framing;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod greedy;
 mod gzip;
 mod headers;
 mod http2;
@@ -31,14 +33,16 @@ pub use http2::client::{Channel, ChannelSettings};
 pub use http2::session::Session;
 pub use identity::{CommonName, peer};
 pub use memory::backlog::{TrackedResponseBody, tracked};
+pub use memory::budget::RESERVED_BYTES_MIN;
 pub use memory::budget::held::HeldMemory;
+pub use memory::budget::reservation::{Reservation, reserve, reserve_or_refuse};
 pub use memory::budget::tenant::handle_as_tenant;
-pub use memory::budget::{Reservation, reserve};
 pub use methods::{buffer_request, peek_request, replace_request, unary};
 pub use metrics::{CallMetrics, MethodInfo};
 pub use observer::{CallObserver, Observer, observer};
 pub use serve::{
-    Port, PortServer, client_address, is_client_encrypted, replace_client_login, serve,
+    Port, PortLimits, PortServer, admit_stream, client_address, identify_client,
+    is_client_encrypted, replace_client_login, serve, wait_until_refused,
 };
 pub use service::{
     Answering, Call, Handler, InProcess, MessageLimits, ResetOnShutdown, Revoked, Service,

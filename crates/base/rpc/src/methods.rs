@@ -21,7 +21,7 @@ use crate::framing::{PREFIX_BYTES, append_message, boxed, read_framed_message, s
 use crate::gzip::{decompressed, decompressed_body};
 use crate::headers::{GRPC, OK};
 use crate::memory::backlog::tracked;
-use crate::memory::budget::{Reservation, reserve};
+use crate::memory::budget::reservation::{Reservation, reserve};
 use crate::observer::{Observer, observer};
 use crate::service::{Answering, Call, MessageLimits};
 use crate::timeout::client_timeout;

@@ -1,9 +1,11 @@
 //! The accept loop of a port, and the setup of each connection.
 
 use std::cell::Cell;
+use std::future::{pending, poll_fn};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -18,11 +20,13 @@ use socket2::{SockRef, TcpKeepalive};
 use tls::{Acceptor, ClientIdentity, ServerStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
 
-use crate::accept::AcceptQueue;
+use crate::accept::{self, AcceptQueue};
+use crate::clients::{ClientConnection, Clients, Registration, SHED_LINGER};
 use crate::connection::{Connection, Protocols};
 use crate::http2::server::{self, CloseReason};
 use crate::identity::with_identity;
@@ -51,6 +55,12 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 /// receive the error that says so.
 const REVOCATION_GRACE: Duration = Duration::from_secs(1);
 
+/// How long the calls in flight get to finish on a connection that is shed.
+const SHED_GRACE: Duration = Duration::from_secs(1);
+
+/// What a connection with TLS and a waiting call may take of the machine's memory.
+const MEMORY_PER_CONNECTION: u64 = 64 << 10;
+
 /// The default limit of concurrent calls per connection.
 const CALLS_MAX: u32 = 200;
 
@@ -63,6 +73,7 @@ struct Client {
     address: SocketAddr,
     is_encrypted: bool,
     login: Cell<Option<[u8; 32]>>,
+    connection: Arc<ClientConnection>,
 }
 
 /// The address of the client whose call is being handled; `None` for an in-process call.
@@ -83,6 +94,61 @@ pub fn replace_client_login(login: Option<[u8; 32]>) -> Option<[u8; 32]> {
     CLIENT.try_with(|client| client.login.replace(login)).ok()?
 }
 
+/// Counts the connection whose call is being handled towards the authenticated user or identity
+/// `name`, instead of its address. The first name stays.
+pub fn identify_client(name: &str) {
+    // An in-process call has no connection.
+    let _ = CLIENT.try_with(|client| client.connection.set_user(name));
+}
+
+/// Admits a stream that keeps its connection open indefinitely.
+///
+/// # Errors
+/// `Unavailable`, on which etcd's clients try again, if the port is at its connection limit and no
+/// client holds more connections.
+pub fn admit_stream() -> Result<(), Status> {
+    match start_waiting().filter(|it| it.is_shed()) {
+        Some(connection) => Err(Status::unavailable(connection.refusal())),
+        None => Ok(()),
+    }
+}
+
+/// Admits a long poll like [`admit_stream`], and completes if it is refused, now or later.
+pub async fn wait_until_refused() -> Status {
+    let Some(connection) = start_waiting() else {
+        return pending().await;
+    };
+    connection.until_shed().await;
+    // The connection starts to drain first, so that the response has `Connection: close`.
+    tokio::task::yield_now().await;
+    Status::resource_exhausted(connection.refusal())
+}
+
+fn start_waiting() -> Option<Arc<ClientConnection>> {
+    let connection = CLIENT.try_with(|client| Arc::clone(&client.connection));
+    connection.ok().inspect(|it| it.start_waiting())
+}
+
+/// What the connections of a port may take together. Clones share it. The default has no connection
+/// limit, and the memory budgets of a large machine.
+#[derive(Clone, Default)]
+pub struct PortLimits {
+    clients: Arc<Clients>,
+    budget: Arc<PortBudget>,
+}
+
+impl PortLimits {
+    /// For a port that may use this many descriptors, in a process that may use `memory` bytes.
+    pub fn new(descriptors: u64, memory: Option<u64>) -> Self {
+        let memory = memory.unwrap_or(u64::MAX);
+        let descriptors = descriptors.min(memory / MEMORY_PER_CONNECTION);
+        Self {
+            clients: Arc::new(Clients::new(descriptors.try_into().unwrap_or(usize::MAX))),
+            budget: Arc::new(PortBudget::new(memory)),
+        }
+    }
+}
+
 /// The settings and counters of a port.
 #[derive(Clone)]
 pub struct Port {
@@ -92,6 +158,8 @@ pub struct Port {
     pub tls: Option<Acceptor>,
     /// The limit of concurrent calls per HTTP/2 connection.
     pub calls_max: u32,
+    /// The limits on connections and memory, which all its sockets share.
+    pub limits: PortLimits,
     /// Counts connections that use a protocol that the port does not accept.
     pub mismatches: Counter,
     /// Counts connections that are closed for flooding, or for holding memory that other clients
@@ -109,13 +177,17 @@ pub async fn serve(
     handler: Arc<dyn Handler>,
     mut shutdown: Shutdown,
 ) {
-    let mut queue = AcceptQueue::new(listener, port.tls.is_some());
+    let clients = Arc::clone(&port.limits.clients);
+    let mut queue = AcceptQueue::new(listener, clients, port.tls.is_some());
     let server = PortServer::new(port, handler, shutdown.clone());
     // Dropping this aborts the remaining connections.
     let mut connections = JoinSet::new();
-    let spawn = |stream: TcpStream, client: SocketAddr, connections: &mut JoinSet<()>| {
-        let accepted = server.accept(client);
-        connections.spawn(async move { accepted.run(accepted.open(stream)).await });
+    let spawn = |connection: accept::Connection, connections: &mut JoinSet<()>| {
+        let accepted = server.accept(connection.client);
+        connections.spawn(async move {
+            accepted.run(accepted.open(connection.stream)).await;
+            drop(connection.permit);
+        });
     };
     loop {
         let accepted = tokio::select! {
@@ -126,15 +198,15 @@ pub async fn serve(
             accepted = queue.next() => accepted,
         };
         match accepted {
-            Ok((stream, client)) => spawn(stream, client, &mut connections),
+            Ok(connection) => spawn(connection, &mut connections),
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
-                tokio::time::sleep(ACCEPT_BACKOFF).await;
+                sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
-    for (stream, client) in queue.close() {
-        spawn(stream, client, &mut connections);
+    for connection in queue.close() {
+        spawn(connection, &mut connections);
     }
     while connections.join_next().await.is_some() {}
 }
@@ -143,7 +215,6 @@ pub async fn serve(
 pub struct PortServer {
     port: Port,
     handler: Arc<dyn Handler>,
-    budget: Arc<PortBudget>,
     shutdown: Shutdown,
 }
 
@@ -153,7 +224,6 @@ impl PortServer {
         Self {
             port,
             handler,
-            budget: Arc::default(),
             shutdown,
         }
     }
@@ -165,12 +235,15 @@ impl PortServer {
     }
 
     fn accept(&self, client: SocketAddr) -> Accepted {
+        let limits = &self.port.limits;
+        let registration = limits.clients.register(client.ip());
         Accepted {
             port: self.port.clone(),
             client,
             handler: Arc::clone(&self.handler),
             mismatches: MismatchCounter::new(&self.port.mismatches),
-            budget: ConnectionBudget::new(&self.budget),
+            budget: ConnectionBudget::of_client(&limits.budget, Arc::clone(&registration.0)),
+            registration: Arc::new(registration),
             shutdown: self.shutdown.clone(),
             grace_end: Instant::now() + SHUTDOWN_GRACE,
         }
@@ -184,6 +257,7 @@ impl Port {
             protocols,
             tls: None,
             calls_max: CALLS_MAX,
+            limits: PortLimits::default(),
             mismatches: Counter::default(),
             abusive: Counter::default(),
             is_agent: |_| false,
@@ -199,6 +273,7 @@ struct Accepted {
     handler: Arc<dyn Handler>,
     mismatches: MismatchCounter,
     budget: ConnectionBudget,
+    registration: Arc<Registration>,
     shutdown: Shutdown,
     grace_end: Instant,
 }
@@ -213,6 +288,7 @@ impl Accepted {
                 Err(CloseReason::RapidReset) => "cancels calls too fast",
                 Err(CloseReason::Flood) => "sent too many empty, oversized or invalid HTTP/2 frames",
             },
+            () = self.shed() => return,
             () = self.budget.evicted() => {
                 "does not read its responses, does not finish its requests, or has the most open \
                  calls, while the port is at its limit"
@@ -242,9 +318,31 @@ impl Accepted {
         }
     }
 
+    /// Completes when the connection is shed, and has had its time to drain.
+    async fn shed(&self) {
+        let connection = &self.registration.0;
+        connection.until_shed().await;
+        Box::pin(sleep(SHED_LINGER)).await;
+        // An idle HTTP/2 client may never respond to the GOAWAY.
+        if !connection.is_http2() || self.budget.open_calls() > 0 {
+            Box::pin(sleep(SHED_GRACE)).await;
+        }
+    }
+
     async fn drain(&self) {
-        self.shutdown.clone().requested().await;
-        sleep_until(self.grace_end).await;
+        let shutdown = async {
+            self.shutdown.clone().requested().await;
+            sleep_until(self.grace_end).await;
+        };
+        let mut shutdown = pin!(shutdown);
+        // `shed` wakes the task, which saves a second registration in every poll.
+        poll_fn(|context| {
+            if self.registration.0.is_shed() {
+                return Poll::Ready(());
+            }
+            shutdown.as_mut().poll(context)
+        })
+        .await;
     }
 
     async fn serve_connection(&self, stream: ServerStream) -> Result<(), CloseReason> {
@@ -259,11 +357,13 @@ impl Accepted {
             () = self.drain() => return Ok(()),
         };
         let (is_http2, mut connection) = opened.flatten().ok_or(CloseReason::Lost)?;
+        self.registration.0.set_protocol(is_http2);
         let (accepted, is_agent) = (self.clone(), (self.port.is_agent)(&identity));
         let client = Client {
             address: self.client,
             is_encrypted: identity.is_tls(),
             login: Cell::default(),
+            connection: Arc::clone(&self.registration.0),
         };
         let serving = async move {
             if is_agent {
@@ -298,7 +398,7 @@ impl Accepted {
         };
         tokio::select! {
             biased;
-            () = revoked.then(|()| tokio::time::sleep(REVOCATION_GRACE)) => Ok(()),
+            () = revoked.then(|()| sleep(REVOCATION_GRACE)) => Ok(()),
             ended = serving => ended,
         }
     }
@@ -399,7 +499,7 @@ mod tests {
 
     impl Handler for Revoking {
         fn handle(&self, _: Call) -> Answering {
-            Box::pin(std::future::pending())
+            Box::pin(pending())
         }
 
         fn revoked(&self, _: &ClientIdentity) -> Option<crate::Revoked> {

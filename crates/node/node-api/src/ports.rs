@@ -92,6 +92,8 @@ pub struct Api {
     pub admin_pages: Arc<AdminPages>,
     pub mesh_service: MeshService,
     pub reporters: Reporters,
+    /// What the client port may take of the descriptors and the memory.
+    pub client_limits: rpc::PortLimits,
 }
 
 impl Api {
@@ -132,6 +134,7 @@ impl Api {
             protocols: Protocols::Http1Or2,
             tls: self.certificates.client.clone(),
             calls_max: CLIENT_CALLS_MAX,
+            limits: self.client_limits.clone(),
             mismatches: client_mismatches,
             abusive: abusive_clients,
             is_agent: |client| client.certificate().is_some_and(|it| is_agent(&it.uri)),
@@ -147,6 +150,7 @@ impl Api {
             protocols: Protocols::Http2,
             tls: self.certificates.peer.clone(),
             calls_max: PEER_CALLS_MAX,
+            limits: rpc::PortLimits::default(),
             mismatches: peer_mismatches,
             abusive: abusive_peers,
             is_agent: |_| false,

@@ -305,6 +305,7 @@ impl Node {
             users: None,
         };
         Api {
+            client_limits: crate::file_limit::client_port_limits(),
             info: Arc::clone(&self.info),
             store: self.store_handle(),
             certificates: self.certificates.clone(),

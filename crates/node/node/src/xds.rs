@@ -72,6 +72,7 @@ pub(crate) fn start(
         protocols: Protocols::Http2,
         tls,
         calls_max: CALLS_MAX,
+        limits: rpc::PortLimits::default(),
         mismatches: Counter::default(),
         abusive: Counter::default(),
         is_agent: |_| false,

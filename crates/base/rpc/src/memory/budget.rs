@@ -1,4 +1,4 @@
-//! Memory budgets for responses that clients have not read yet, per connection and per port.
+//! Memory budgets for responses that clients have not read yet, per connection, client and port.
 //!
 //! A large response is encoded only once capacity is reserved for it. Until then it consists of
 //! key-values that the store holds anyway, so a client that requests much and never reads cannot
@@ -13,6 +13,9 @@
 //!   with the most is evicted.
 
 pub(crate) mod held;
+mod limits;
+pub(crate) mod reservation;
+mod share;
 pub(crate) mod tenant;
 
 use std::cmp::Reverse;
@@ -22,31 +25,17 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
-use self::held::{HeldMemory, PORT_HELD_BYTES_MAX};
-
-/// Unread response bytes per connection. At the limit, further responses wait for the client to
-/// read. A response larger than this is sent on its own.
-const UNREAD_BYTES_MAX: u32 = 64 << 20;
-
-/// Unread response bytes of all connections of a port.
-const PORT_UNREAD_BYTES_MAX: u32 = 8 * UNREAD_BYTES_MAX;
+use self::limits::MemoryLimits;
+use self::share::Shares;
+use crate::clients::ClientConnection;
+use crate::greedy::{self, Resource};
 
 /// Smaller responses need no reservation; they count towards the backlog instead.
-pub(crate) const RESERVED_BYTES_MIN: usize = 16 << 10;
-
-/// Above this backlog on a port, stalled clients are evicted.
-const BACKLOG_SOFT_LIMIT: usize = 256 << 20;
-/// Above this backlog, the client with the largest share is evicted immediately. The gap to the
-/// soft limit allows for one value on its way to many hundreds of watchers.
-const BACKLOG_HARD_LIMIT: usize = 3 * BACKLOG_SOFT_LIMIT;
-
-/// Open calls of all connections of a port. An idle watch takes 9 KiB.
-const PORT_CALLS_MAX: usize = 1 << 17;
+pub const RESERVED_BYTES_MIN: usize = 16 << 10;
 
 /// The interval between sweeps for stalled clients while the port is short of memory.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,9 +56,17 @@ tokio::task_local! {
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectionBudget(Arc<ConnectionState>);
 
+/// Whose calls a budget is for.
+#[derive(Debug)]
+enum Owner {
+    Client(Arc<ClientConnection>),
+    Tenant(String),
+}
+
 #[derive(Debug)]
 struct ConnectionState {
     id: u64,
+    owner: Owner,
     capacity: Arc<Semaphore>,
     port: Arc<PortBudget>,
     /// Bytes of responses that are unread, or waiting for the port's capacity.
@@ -96,7 +93,9 @@ struct ConnectionState {
 /// The memory budget that all connections of a port share.
 #[derive(Debug)]
 pub(crate) struct PortBudget {
+    limits: MemoryLimits,
     capacity: Arc<Semaphore>,
+    shares: Shares,
     registry: Mutex<Registry>,
     calls: AtomicUsize,
     backlog: AtomicUsize,
@@ -118,84 +117,20 @@ struct Registry {
     connections: BTreeMap<u64, Weak<ConnectionState>>,
 }
 
-/// The capacity that a response holds until it has been read; released when the last clone is
-/// dropped. It is in the response's extensions, so that the JSON gateway can keep it while it
-/// transcodes.
-#[derive(Debug, Clone)]
-pub struct Reservation(Arc<Permits>);
-
-#[derive(Debug)]
-struct Permits {
-    _permits: [OwnedSemaphorePermit; 2],
-    claim: Claim,
-}
-
-/// The part of the port's capacity that a response holds or waits for.
-#[derive(Debug)]
-struct Claim {
-    bytes: usize,
-    connection: ConnectionBudget,
-}
-
-impl Claim {
-    fn new(bytes: u32, connection: ConnectionBudget) -> Self {
-        let bytes = bytes as usize;
-        connection.0.claimed.fetch_add(bytes, Ordering::Relaxed);
-        Self { bytes, connection }
-    }
-}
-
-impl Drop for Claim {
-    fn drop(&mut self) {
-        let connection = &self.connection.0;
-        connection.claimed.fetch_sub(self.bytes, Ordering::Relaxed);
-        connection.freed.notify_one();
-    }
-}
-
-/// Response bytes together with their reservation.
-struct ReservedBytes<T> {
-    bytes: T,
-    reservation: Reservation,
-    /// What exceeds the reservation: the extra size of JSON, and the rest of a huge response.
-    _excess: HeldMemory,
-}
-
-impl<T> Drop for ReservedBytes<T> {
-    fn drop(&mut self) {
-        let claim = &self.reservation.0.claim;
-        let connection = &claim.connection.0;
-        connection.unread.fetch_sub(claim.bytes, Ordering::Relaxed);
-    }
-}
-
-impl<T: AsRef<[u8]>> AsRef<[u8]> for ReservedBytes<T> {
-    fn as_ref(&self) -> &[u8] {
-        self.bytes.as_ref()
-    }
-}
-
-impl Reservation {
-    /// Ties the reservation to `bytes`. They outlive the body for as long as the client does not
-    /// read, so the capacity is released only when they are written or dropped.
-    pub fn attach(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
-        let claim = &self.0.claim;
-        claim
-            .connection
-            .0
-            .add_pending(|state| &state.unread, claim.bytes);
-        Bytes::from_owner(ReservedBytes {
-            _excess: HeldMemory::charge(bytes.as_ref().len().saturating_sub(claim.bytes)),
-            bytes,
-            reservation: self,
-        })
-    }
-}
-
 impl Default for PortBudget {
     fn default() -> Self {
+        Self::new(u64::MAX)
+    }
+}
+
+impl PortBudget {
+    /// For a process that may use `memory` bytes.
+    pub(crate) fn new(memory: u64) -> Self {
+        let limits = MemoryLimits::new(memory);
         Self {
-            capacity: Arc::new(Semaphore::new(PORT_UNREAD_BYTES_MAX as usize)),
+            capacity: Arc::new(Semaphore::new(limits.port_unread as usize)),
+            limits,
+            shares: Shares::default(),
             registry: Mutex::default(),
             calls: AtomicUsize::default(),
             backlog: AtomicUsize::default(),
@@ -204,9 +139,7 @@ impl Default for PortBudget {
             eviction_lock: Mutex::default(),
         }
     }
-}
 
-impl PortBudget {
     fn registry(&self) -> MutexGuard<'_, Registry> {
         self.registry.lock()
     }
@@ -228,7 +161,7 @@ impl PortBudget {
 
     /// Sweeps while the backlog is above its soft limit. Stalled clients cause no further events.
     async fn sweep_backlog(self: Arc<Self>) {
-        let is_over = || self.backlog.load(Ordering::Relaxed) > BACKLOG_SOFT_LIMIT;
+        let is_over = || self.backlog.load(Ordering::Relaxed) > self.limits.backlog_soft;
         loop {
             self.sweep(false);
             sleep(SWEEP_INTERVAL).await;
@@ -260,7 +193,7 @@ impl PortBudget {
         let mut excess = self
             .backlog
             .load(Ordering::Relaxed)
-            .saturating_sub(BACKLOG_SOFT_LIMIT);
+            .saturating_sub(self.limits.backlog_soft);
         for state in stalled {
             let backlog = state.backlog.load(Ordering::Relaxed);
             let blocks_others = is_contended && state.unread.load(Ordering::Relaxed) > 0;
@@ -283,8 +216,8 @@ impl PortBudget {
         live
     }
 
-    /// If the sum of `count` exceeds `limit`, evicts the connection with the highest `rank`; the
-    /// oldest wins a tie.
+    /// If the sum of `count` exceeds `limit`, evicts a connection of the client with the highest
+    /// `rank` in total: the highest, and of those the oldest.
     fn evict_largest(
         &self,
         limit: usize,
@@ -293,15 +226,34 @@ impl PortBudget {
     ) {
         let _guard = self.eviction_lock.lock();
         let live = self.live_connections();
-        if live.iter().map(|state| count(state)).sum::<usize>() > limit
-            && let Some(largest) = live.iter().rev().max_by_key(|state| rank(state))
-        {
+        if live.iter().map(|state| count(state)).sum::<usize>() <= limit {
+            return;
+        }
+        let mut totals = BTreeMap::<_, usize>::new();
+        for state in &live {
+            if let Some(client) = state.client() {
+                let total = totals.entry(client.key()).or_default();
+                *total = total.saturating_add(rank(state));
+            }
+        }
+        let order = |state: &&Arc<ConnectionState>| {
+            let total = state.client().and_then(|it| totals.get(&it.key()).copied());
+            (total.unwrap_or_else(|| rank(state)), rank(state))
+        };
+        if let Some(largest) = live.iter().rev().max_by_key(order) {
             largest.evict();
         }
     }
 }
 
 impl ConnectionState {
+    fn client(&self) -> Option<&ClientConnection> {
+        match &self.owner {
+            Owner::Client(client) => Some(client),
+            Owner::Tenant(_) => None,
+        }
+    }
+
     /// Waits while this connection has claimed more than the port has left. A slow reader that
     /// keeps requesting thus leaves capacity to others. A client that has read everything never
     /// waits here.
@@ -336,6 +288,10 @@ impl ConnectionState {
     }
 
     fn evict(&self) {
+        match &self.owner {
+            Owner::Client(client) => client.record_greedy(Resource::Memory),
+            Owner::Tenant(name) => greedy::record(Resource::Memory, Some(name), None),
+        }
         self.is_evicted.store(true, Ordering::Relaxed);
         self.eviction.notify_waiters();
     }
@@ -358,12 +314,23 @@ impl Drop for ConnectionState {
 
 impl ConnectionBudget {
     /// Registers a new connection with its port.
+    pub(crate) fn of_client(port: &Arc<PortBudget>, client: Arc<ClientConnection>) -> Self {
+        Self::register(port, Owner::Client(client))
+    }
+
+    /// A connection that shares nothing with others but the port.
+    #[cfg(test)]
     pub(crate) fn new(port: &Arc<PortBudget>) -> Self {
+        Self::register(port, Owner::Tenant("test".to_owned()))
+    }
+
+    fn register(port: &Arc<PortBudget>, owner: Owner) -> Self {
         let mut registry = port.registry();
         registry.last_id += 1;
         let state = Arc::new(ConnectionState {
             id: registry.last_id,
-            capacity: Arc::new(Semaphore::new(UNREAD_BYTES_MAX as usize)),
+            owner,
+            capacity: Arc::new(Semaphore::new(port.limits.connection_unread as usize)),
             port: Arc::clone(port),
             claimed: AtomicUsize::default(),
             freed: Notify::new(),
@@ -383,6 +350,15 @@ impl ConnectionBudget {
         Self(state)
     }
 
+    /// `None` for a tenant.
+    pub(crate) fn client(&self) -> Option<&ClientConnection> {
+        self.0.client()
+    }
+
+    pub(crate) fn open_calls(&self) -> usize {
+        self.0.calls.load(Ordering::Relaxed)
+    }
+
     /// Runs `poll` as if it were a call of this connection.
     pub(crate) fn polling<T>(&self, poll: impl FnOnce() -> T) -> T {
         CONNECTION.sync_scope(self.clone(), poll)
@@ -398,16 +374,16 @@ impl ConnectionBudget {
         self.0.add_pending(|state| &state.backlog, bytes);
         let port = &self.0.port;
         let backlog = port.backlog.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if backlog > BACKLOG_SOFT_LIMIT && !port.is_sweeping.swap(true, Ordering::Relaxed) {
+        if backlog > port.limits.backlog_soft && !port.is_sweeping.swap(true, Ordering::Relaxed) {
             tokio::spawn(Arc::clone(port).sweep_backlog());
         }
-        if backlog > BACKLOG_HARD_LIMIT {
+        if backlog > port.limits.backlog_hard {
             let backlog_of = |state: &ConnectionState| state.backlog.load(Ordering::Relaxed);
             let rank = |state: &ConnectionState| {
                 let sweeps = state.stalled_sweeps.load(Ordering::Relaxed) as usize;
                 backlog_of(state).saturating_mul(1 + sweeps)
             };
-            port.evict_largest(BACKLOG_HARD_LIMIT, backlog_of, rank);
+            port.evict_largest(port.limits.backlog_hard, backlog_of, rank);
         }
     }
 
@@ -418,9 +394,10 @@ impl ConnectionBudget {
 
     fn add_held(&self, bytes: usize) {
         self.0.held.fetch_add(bytes, Ordering::Relaxed);
-        if self.0.port.held.fetch_add(bytes, Ordering::Relaxed) + bytes > PORT_HELD_BYTES_MAX {
+        let limit = self.0.port.limits.held;
+        if self.0.port.held.fetch_add(bytes, Ordering::Relaxed) + bytes > limit {
             let held = |state: &ConnectionState| state.held.load(Ordering::Relaxed);
-            self.0.port.evict_largest(PORT_HELD_BYTES_MAX, held, held);
+            self.0.port.evict_largest(limit, held, held);
         }
     }
 
@@ -441,10 +418,10 @@ impl ConnectionBudget {
 
     /// Updates the number of open calls, and evicts a client if the port has too many.
     pub(crate) fn set_open_calls(&self, count: usize) {
-        let before = self.0.calls.load(Ordering::Relaxed);
-        if count != before && self.0.set_open_calls(count) > PORT_CALLS_MAX && count > before {
+        let (before, limit) = (self.open_calls(), self.0.port.limits.calls);
+        if count != before && self.0.set_open_calls(count) > limit && count > before {
             let calls = |state: &ConnectionState| state.calls.load(Ordering::Relaxed);
-            self.0.port.evict_largest(PORT_CALLS_MAX, calls, calls);
+            self.0.port.evict_largest(limit, calls, calls);
         }
     }
 
@@ -469,26 +446,6 @@ impl ConnectionBudget {
             notified.await;
         }
     }
-}
-
-/// Waits for capacity for a response of `bytes`. Returns `None` if it needs no reservation.
-pub async fn reserve(bytes: usize) -> Option<Reservation> {
-    if bytes < RESERVED_BYTES_MIN {
-        return None;
-    }
-    // In-process calls have no connection.
-    let connection = CONNECTION.try_with(ConnectionBudget::clone).ok()?;
-    let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-    let bytes = bytes.min(UNREAD_BYTES_MAX);
-    let connection_permit = Arc::clone(&connection.0.capacity).acquire_many_owned(bytes);
-    let connection_permit = connection_permit.await.ok()?;
-    connection.0.wait_for_fair_share().await;
-    let claim = Claim::new(bytes, connection);
-    let port_permit = claim.connection.0.port.acquire(bytes).await?;
-    Some(Reservation(Arc::new(Permits {
-        _permits: [connection_permit, port_permit],
-        claim,
-    })))
 }
 
 #[cfg(test)]

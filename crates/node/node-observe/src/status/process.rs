@@ -96,9 +96,12 @@ pub(super) fn descriptors_percent() -> Option<u64> {
     (open * 100).checked_div(getrlimit(Resource::Nofile).current?)
 }
 
-/// The machine's memory, or the lowest limit of the process's cgroups, in bytes.
+/// The lowest of the machine's memory, the limits of the process's cgroups, and its own limits on
+/// memory, in bytes.
 pub fn memory_limit() -> Option<u64> {
-    lowest_memory_limit(|path| std::fs::read_to_string(path).ok())
+    let shared = lowest_memory_limit(|path| std::fs::read_to_string(path).ok());
+    let own = [Resource::As, Resource::Data].map(|it| getrlimit(it).current);
+    own.into_iter().flatten().chain(shared).min()
 }
 
 fn lowest_memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {

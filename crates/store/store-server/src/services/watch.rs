@@ -56,6 +56,9 @@ impl StreamingService<WatchRequest> for OpenSession {
     type Future = std::future::Ready<Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
+        if let Err(refusal) = rpc::admit_stream() {
+            return std::future::ready(Err(refusal));
+        }
         let requires_leader = require_leader::is_required(request.metadata().as_ref());
         let caller = caller_of(&request);
         let observer = rpc::observer(request.extensions()).cloned();

@@ -18,7 +18,8 @@ use tonic::body::Body;
 use tonic::codegen::http;
 
 use super::*;
-use crate::memory::budget::{CONNECTION, reserve};
+use crate::memory::budget::CONNECTION;
+use crate::memory::budget::reservation::reserve;
 use crate::service::{Answering, Call};
 use crate::{Port, Protocols};
 

@@ -5,9 +5,6 @@
 
 use super::{CONNECTION, ConnectionBudget};
 
-/// The limit for all connections of a port.
-pub(super) const PORT_HELD_BYTES_MAX: usize = 2 << 30;
-
 /// Counts bytes towards a connection until it is dropped.
 #[derive(Debug)]
 pub struct HeldMemory {
@@ -20,8 +17,11 @@ impl HeldMemory {
     /// Charges the connection whose call is being polled. The charges of one call never evict it, so
     /// that a store of any size can be read.
     pub fn charge(bytes: usize) -> Self {
-        let bytes = bytes.min(PORT_HELD_BYTES_MAX / 4);
         let connection = CONNECTION.try_with(ConnectionBudget::clone).ok();
+        let most = connection
+            .as_ref()
+            .map_or(0, |it| it.0.port.limits.held / 4);
+        let bytes = bytes.min(most);
         let connection = connection.inspect(|it| it.add_held(bytes));
         Self { bytes, connection }
     }

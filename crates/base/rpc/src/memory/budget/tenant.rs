@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use super::{CONNECTION, ConnectionBudget};
+use super::{CONNECTION, ConnectionBudget, Owner};
 use crate::service::{Answering, Call, Handler};
 
 /// Handles `call` within the budget of the tenant `name` of its connection.
@@ -29,7 +29,7 @@ impl ConnectionBudget {
             return Self(state);
         }
         tenants.retain(|_, it| it.strong_count() > 0);
-        let tenant = Self::new(&self.0.port);
+        let tenant = Self::register(&self.0.port, Owner::Tenant(name.to_owned()));
         tenants.insert(name.to_owned(), Arc::downgrade(&tenant.0));
         tenant
     }
@@ -40,7 +40,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::memory::budget::reserve;
+    use crate::memory::budget::reservation::reserve;
 
     #[test]
     fn a_tenant_blocks_and_loses_only_its_own_responses() {

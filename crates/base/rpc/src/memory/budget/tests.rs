@@ -3,7 +3,13 @@
 use futures_util::FutureExt;
 use tokio::time::timeout;
 
+use super::held::HeldMemory;
+use super::limits::{
+    BACKLOG_HARD_LIMIT, BACKLOG_SOFT_LIMIT, PORT_CALLS_MAX, PORT_UNREAD_BYTES_MAX, UNREAD_BYTES_MAX,
+};
+use super::reservation::{Reservation, reserve, reserve_or_refuse};
 use super::*;
+use crate::clients::Clients;
 
 async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
     let limit = SWEEP_INTERVAL * 30;
@@ -253,4 +259,61 @@ fn evicts_the_client_for_which_the_most_is_held() {
     });
     assert!(greedy.evicted().now_or_never().is_some());
     assert!(modest.evicted().now_or_never().is_none());
+}
+
+/// A connection of `user`. All have the same address.
+fn connection_of(port: &Arc<PortBudget>, user: &str) -> ConnectionBudget {
+    let registration = Arc::<Clients>::default().register([127, 0, 0, 1].into());
+    registration.0.set_user(user);
+    ConnectionBudget::of_client(port, Arc::clone(&registration.0))
+}
+
+fn is_named(user: &str) -> bool {
+    let recent = greedy::recent();
+    recent.iter().any(|it| it.user.as_deref() == Some(user))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_with_slow_readers_is_refused_and_delays_no_other() {
+    const BYTES: usize = 16 << 20;
+    let port = Arc::new(PortBudget::new(1 << 30));
+    let take = |user, bytes| CONNECTION.scope(connection_of(&port, user), reserve_or_refuse(bytes));
+    let is_taken = |user, bytes| matches!(take(user, bytes).now_or_never(), Some(Ok(Some(_))));
+    let unread = Vec::from_iter(std::iter::from_fn(|| take("slow", BYTES).now_or_never()));
+    assert_eq!(unread.len(), 6);
+    let mut waiting = pin!(take("slow", BYTES));
+    assert!((&mut waiting).now_or_never().is_none());
+    assert!(is_taken("other", 2 * BYTES) && is_taken("slow", RESERVED_BYTES_MIN));
+    let refusal = waiting.await.unwrap_err();
+    assert_eq!(refusal.code(), tonic::Code::ResourceExhausted);
+    drop(unread);
+    assert!(is_taken("slow", BYTES));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_queue_that_moves_is_neither_refused_nor_named() {
+    let port = Arc::new(PortBudget::new(1 << 30));
+    let read = |_| {
+        CONNECTION.scope(connection_of(&port, "busy"), async {
+            let _reservation = reserve_or_refuse(16 << 20).await.unwrap();
+            sleep(2 * SWEEP_INTERVAL).await;
+        })
+    };
+    futures_util::future::join_all((0..60).map(read)).await;
+    assert!(!is_named("busy"));
+}
+
+#[test]
+fn many_small_connections_of_one_client_are_evicted_before_a_larger_one() {
+    let port = Arc::new(PortBudget::new(1 << 30));
+    let part = port.limits.held / 16;
+    let hold = |user, bytes| {
+        let connection = connection_of(&port, user);
+        (connection.polling(|| HeldMemory::charge(bytes)), connection)
+    };
+    let (_held, larger) = hold("larger", 4 * part);
+    let many = [(); 13].map(|()| hold("many", part));
+    let is_evicted = |connection: &ConnectionBudget| connection.evicted().now_or_never().is_some();
+    assert_eq!(many.iter().filter(|(_, it)| is_evicted(it)).count(), 1);
+    assert!(!is_evicted(&larger) && !is_named("larger"));
 }

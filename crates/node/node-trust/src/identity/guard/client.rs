@@ -46,6 +46,7 @@ pub struct ClientGuard {
 impl ClientGuard {
     fn admit_identity(&self, caller: MeshCaller, mut call: Call) -> Answering {
         let role = caller.role();
+        rpc::identify_client(caller.record.name.as_str());
         if let Some(observer) = rpc::observer(call.extensions()) {
             observer.identity(caller.record.name.as_str());
         }
