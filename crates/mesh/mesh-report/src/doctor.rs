@@ -3,6 +3,7 @@
 mod can_stop;
 mod certificates;
 mod check;
+mod clients;
 mod config;
 mod error_rate;
 mod facts;
@@ -41,6 +42,7 @@ type Entry = (fn(&Facts) -> Check, RunBy);
 const CHECKS: &[Entry] = &[
     (store::quorum, RunBy::Servers),
     (store::servers, RunBy::Servers),
+    (clients::check, RunBy::Servers),
     (sites::check, RunBy::Servers),
     (nodes::check, RunBy::All),
     (ports::check, RunBy::Servers),

@@ -44,6 +44,7 @@ codes! {
     StoreCorrupt = "store-corrupt", LOG;
     StoreDiverged = "store-diverged", "skein status";
     CorruptionCheckStalled = "corruption-check-stalled", "skein status";
+    GreedyClient = "greedy-client", "skein events --kind problem";
     LeaderChanges = "leader-changes", "skein events --kind election";
     StoreCallsFailing = "store-calls-failing", LOG;
     SlowFsync = "slow-fsync", "skein status";

@@ -1,6 +1,7 @@
 //! The measurements from which problems are found, beyond a node's vitals and its checkup.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,41 @@ pub struct Symptoms {
     pub store: Option<StoreSymptoms>,
     /// How long it has been seeing each problem, in milliseconds, which no clock offset distorts.
     pub problem_ages: Vec<(Key, u64)>,
+    /// The clients that it has refused in the last minute. 0.6 does not report them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub greedy_clients: Vec<GreedyClient>,
+}
+
+/// A user, or else an address, that has taken too much of one resource of a server.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GreedyClient {
+    /// The resource.
+    pub resource: SharedResource,
+    /// `None` for an anonymous client.
+    pub user: Option<String>,
+    /// Its first few addresses.
+    pub addresses: Vec<IpAddr>,
+    /// How often it was refused or disconnected.
+    pub refusals: u64,
+}
+
+/// What the clients of a server share.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SharedResource {
+    /// The connections of the client port.
+    Connections,
+    /// The memory for requests, responses and watches.
+    Memory,
+    /// The queue of password checks.
+    Logins,
+    /// The store's quota.
+    Quota,
+    /// One that a later version reports.
+    #[default]
+    #[serde(other)]
+    Other,
 }
 
 /// The source of a node's error.
@@ -69,7 +105,7 @@ pub enum ErrorKind {
 pub struct StoreSymptoms {
     /// Its `--quota`.
     pub quota_bytes: u64,
-    /// The memory of its machine or its cgroup, whichever is less.
+    /// The lowest of its machine's memory, its cgroup's limit and its own.
     pub memory_bytes: Option<u64>,
     /// The leader changes of the last 15 minutes.
     pub leader_changes: u64,

@@ -48,7 +48,7 @@ pub struct Crashes {
     pub uptime_secs: u64,
     /// The memory that the current process uses.
     pub resident_bytes: Option<u64>,
-    /// The memory of its machine or its cgroup, whichever is less.
+    /// The lowest of its machine's memory, its cgroup's limit and its own.
     pub memory_bytes: Option<u64>,
 }
 

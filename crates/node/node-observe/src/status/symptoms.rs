@@ -3,11 +3,14 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use mesh_report::report::{ErrorKind, Report, ReportRequest, StoreSymptoms};
+use mesh_report::report::{
+    ErrorKind, GreedyClient, Report, ReportRequest, SharedResource, StoreSymptoms,
+};
 use node_mesh::reports::ReportPart;
 use parking_lot::Mutex;
 use proxy_server::ProxyMetrics;
 use rpc::CallMetrics;
+use rpc::greedy::{self, Resource};
 use store_raft::Store;
 
 use crate::status::handle::StatusHandle;
@@ -65,6 +68,7 @@ impl ReportPart for SymptomsPart {
         symptoms.lost_log_lines = increase(MINUTE, |it| it.lost_log_lines);
         symptoms.lost_spans = increase(MINUTE, |it| it.lost_spans);
         symptoms.descriptors_percent = process::descriptors_percent().unwrap_or(0);
+        symptoms.greedy_clients = greedy::recent().into_iter().map(greedy_client).collect();
         symptoms.error_kind = self.error_kind(store.as_ref());
         let filters = sources.filter_errors.borrow().clone();
         symptoms.failed_filters = filters.iter().map(|it| it.resource.to_string()).collect();
@@ -91,6 +95,20 @@ impl ReportPart for SymptomsPart {
                 .map(|(key, ms)| (key, report.time_ms.saturating_sub(ms)))
                 .collect();
         }
+    }
+}
+
+fn greedy_client(client: greedy::GreedyClient) -> GreedyClient {
+    GreedyClient {
+        resource: match client.resource {
+            Resource::Connections => SharedResource::Connections,
+            Resource::Memory => SharedResource::Memory,
+            Resource::Logins => SharedResource::Logins,
+            Resource::Quota => SharedResource::Quota,
+        },
+        user: client.user,
+        addresses: client.addresses,
+        refusals: client.refusals,
     }
 }
 
