@@ -1,8 +1,9 @@
 //! How a value is stored, and which keys belong to a document.
 
+use std::fmt;
 use std::str::FromStr;
 
-use serde_json::Value;
+use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 /// How the leaves of a document are stored.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -84,11 +85,62 @@ fn is_lock_holder(value: &[u8]) -> bool {
 /// # Errors
 /// The problem and its remedy, which never quote the value.
 pub fn check_json(value: &[u8]) -> Result<(), String> {
-    // Unlike `IgnoredAny`, this also checks the text of strings, and limits the depth.
-    match serde_json::from_slice::<Value>(value) {
-        Ok(_) => Ok(()),
+    match serde_json::from_slice(value) {
+        Ok(Discarded) => Ok(()),
         Err(error) => Err(format!(
             "the value is not JSON ({error}); put text in double quotes"
         )),
+    }
+}
+
+/// Any JSON value, of which nothing is kept: its tree could take 30 times the size of its text.
+/// Unlike `IgnoredAny`, this also checks the text of strings, and limits the depth.
+struct Discarded;
+
+impl<'de> Deserialize<'de> for Discarded {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Self)
+    }
+}
+
+impl<'de> Visitor<'de> for Discarded {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a JSON value")
+    }
+
+    fn visit_unit<E>(self) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_bool<E>(self, _: bool) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_i64<E>(self, _: i64) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_u64<E>(self, _: u64) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_f64<E>(self, _: f64) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_str<E>(self, _: &str) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self, A::Error> {
+        while items.next_element::<Self>()?.is_some() {}
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Self, A::Error> {
+        while members.next_entry::<Self, Self>()?.is_some() {}
+        Ok(self)
     }
 }

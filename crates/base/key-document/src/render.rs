@@ -4,6 +4,9 @@ use crate::encoding::{Encoding, check_json};
 use crate::error::Error;
 use crate::tree::{Tree, sorted};
 
+/// The quotes, the colon and the comma of one member.
+const PUNCTUATION_BYTES: usize = 6;
+
 /// Renders distinct keys, relative to their prefix, and their values as a JSON object.
 ///
 /// The same keys give the same bytes, in whatever order they are passed. A JSON value is copied
@@ -15,8 +18,13 @@ pub fn render<'a>(
     keys: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
     encoding: Encoding,
 ) -> Result<String, Error> {
-    let mut out = String::new();
-    write_object(&mut out, Tree::root(&sorted(keys)), encoding)?;
+    let entries = sorted(keys);
+    // A string that grows by doubling would hold up to twice the document's size.
+    let sizes = entries
+        .iter()
+        .map(|it| it.key.len() + it.value.len() + PUNCTUATION_BYTES);
+    let mut out = String::with_capacity(sizes.sum::<usize>() + PUNCTUATION_BYTES);
+    write_object(&mut out, Tree::root(&entries), encoding)?;
     Ok(out)
 }
 

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use serde_json::Value;
 
 use crate::Encoding::{Json, Text};
-use crate::{DEPTH_MAX, Encoding, Error, parse, render};
+use crate::{DEPTH_MAX, Encoding, Error, check_json, parse, render};
 
 fn rendered(keys: &[(&str, &str)], encoding: Encoding) -> Result<String, Error> {
     let keys = keys.iter();
@@ -87,5 +87,30 @@ proptest! {
         let document = document.map(|it| serde_json::from_str::<Value>(&it).unwrap());
         let key = |error: Error| error.key().to_owned();
         prop_assert_eq!(document.map_err(key), parse::<Value>(pairs(), Json).map_err(key));
+    }
+}
+
+/// Asserts that a parser which builds the tree has the same verdict, for the same reason.
+fn assert_checked_like_a_tree(text: &[u8]) {
+    match serde_json::from_slice::<Value>(text) {
+        Ok(_) => assert_eq!(check_json(text), Ok(())),
+        Err(error) => assert!(check_json(text).unwrap_err().contains(&error.to_string())),
+    }
+}
+
+#[test]
+fn checking_json_limits_the_depth_and_reads_strings() {
+    for depth in [127, 128, 100_000] {
+        assert_checked_like_a_tree(("[".repeat(depth) + &"]".repeat(depth)).as_bytes());
+    }
+    assert_checked_like_a_tree(b"[\"\xff\"]");
+}
+
+proptest! {
+    #[test]
+    fn checking_json_accepts_what_a_parser_accepts(
+        text in r#"(\[|\]|\{"a":|\{"\\ud800":|\}|,|null|true|-1|2|0\.5|1e999|"\\n"|"\\ud800"){1,5}"#,
+    ) {
+        assert_checked_like_a_tree(text.as_bytes());
     }
 }
