@@ -11,6 +11,7 @@ pub(crate) mod fuzz;
 mod keys;
 mod operation;
 mod pages;
+mod renderings;
 mod routes;
 mod transcode;
 
@@ -97,7 +98,13 @@ impl Shared {
             return error::cross_origin();
         }
         let services = InProcess(Arc::clone(&self.counted));
-        call::call(services, method.clone(), request).await
+        call::call(
+            services,
+            method.clone(),
+            request,
+            &self.keys.reader.renderings,
+        )
+        .await
     }
 }
 

@@ -11,7 +11,7 @@ use futures_util::future::{Fuse, FutureExt};
 use futures_util::stream::{self, Stream, StreamExt};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use rpc::{InProcess, Reservation, TrackedResponseBody};
+use rpc::{HeldMemory, InProcess, Reservation, TrackedResponseBody};
 use store_api::errors;
 use tokio::sync::oneshot;
 use tonic::body::Body;
@@ -24,6 +24,7 @@ use tonic::{Request, Status, Streaming};
 
 use super::body::{self, ObjectStream};
 use super::error;
+use super::renderings::Renderings;
 use super::routes::{Method, Shape};
 
 /// The prefix with which grpc-gateway maps an HTTP header to gRPC metadata.
@@ -35,13 +36,14 @@ pub(super) async fn call(
     services: InProcess,
     method: Arc<Method>,
     request: http::Request<Body>,
+    renderings: &Renderings,
 ) -> http::Response<Body> {
     let (head, body) = request.into_parts();
     // Time out before the gRPC method does, so that the error is in JSON form.
     let deadline = rpc::response_timeout(&head.headers);
     let work = async {
         match method.shape {
-            Shape::Unary => unary(services, &method, head, body).await,
+            Shape::Unary => unary(services, &method, head, body, renderings).await,
             Shape::ServerStreaming | Shape::BidiStreaming => {
                 streaming(services, method, head, body).await
             }
@@ -62,14 +64,20 @@ async fn unary(
     method: &Method,
     head: Parts,
     body: Body,
+    renderings: &Renderings,
 ) -> Result<http::Response<Body>, Status> {
     let json = body::read_all(&head.headers, body).await?;
-    let message = method.request.to_protobuf(&json)?;
+    let message = {
+        let _memory = HeldMemory::charge(json.len());
+        let _permit = renderings.admit(json.len()).await;
+        method.request.to_protobuf(&json)?
+    };
     let path = method.grpc_path.clone();
     let response = client(services)
         .unary(grpc_request(head, message), path, Encoded)
         .await?;
     let (_, message, mut extensions) = response.into_parts();
+    let _permit = renderings.admit(message.len()).await;
     let mut json = method.response.to_json(message)?;
     json.push(b'\n');
     // Reuse the reservation of the protobuf response although JSON is larger. Waiting for more

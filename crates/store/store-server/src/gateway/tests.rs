@@ -22,6 +22,7 @@ use tonic::{Code, Status};
 
 use super::call::call;
 use super::error;
+use super::renderings::Renderings;
 use super::routes::Methods;
 
 /// Stands in for all services: records the requests and returns scripted responses.
@@ -79,7 +80,9 @@ async fn post(fake: &Fake, path: &str, body: &str) -> Reply {
     let method = method.unwrap_or_else(|| panic!("no method at {path}"));
     let body = Full::new(Bytes::copy_from_slice(body.as_bytes()));
     let request = http::Request::new(Body::new(body));
-    let (head, body) = call(services, method, request).await.into_parts();
+    let (head, body) = call(services, method, request, &Renderings::default())
+        .await
+        .into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     Reply {
         status: head.status.as_u16(),

@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::error::{Refusal, refuse};
 use super::request::{is_prefix, range_of};
-use super::tag;
+use super::tag::{self, Tags};
 use crate::limits::{JSON_OFFLOAD_BYTES, KEY_DOCUMENT_BYTES_MAX};
 use crate::request::offload;
 use crate::request::response::command_error;
@@ -61,14 +61,44 @@ pub(super) struct Entry {
     pub(super) latest: tokio::sync::Mutex<Option<Latest>>,
 }
 
-/// The newest rendering of an entry.
+/// The newest state of an entry's keys.
 pub(super) struct Latest {
     /// The watch hub's epoch. Revisions of different epochs cannot be compared.
     epoch: u64,
-    /// The newest revision for which `result` is known to hold.
+    /// The newest revision for which `content` is known to hold.
     revision: i64,
     keys: usize,
-    result: Result<Arc<Rendering>, Status>,
+    content: Content,
+}
+
+enum Content {
+    /// The key-values share their bytes with the store, so they can wait for space to render them.
+    Unrendered {
+        kvs: Vec<SharedKeyValue>,
+        bytes: usize,
+        _memory: HeldMemory,
+    },
+    Rendered(Result<Arc<Rendering>, Status>),
+}
+
+impl Latest {
+    /// About how much a response takes; nothing if its client has one of the `known` tags.
+    pub(super) fn response_bytes(&self, known: Option<&Tags>) -> usize {
+        match &self.content {
+            Content::Rendered(Ok(it)) if !known.is_some_and(|known| known.matches(&it.tag)) => {
+                it.body.len()
+            }
+            _ => self.unrendered_bytes(),
+        }
+    }
+
+    /// The size of the keys and values that [`Entry::render`] still has to render.
+    pub(super) fn unrendered_bytes(&self) -> usize {
+        match self.content {
+            Content::Unrendered { bytes, .. } => bytes,
+            Content::Rendered(_) => 0,
+        }
+    }
 }
 
 impl Cache {
@@ -101,37 +131,63 @@ impl Drop for Entry {
 }
 
 impl Entry {
-    /// The rendering of `image`, which reuses `latest` if its keys are unchanged.
-    pub(super) fn render(
+    /// Brings `latest` up to `image`. It keeps its rendering if its keys are unchanged.
+    pub(super) fn refresh<'a>(
         &self,
-        latest: &mut Option<Latest>,
+        latest: &'a mut Option<Latest>,
         image: &Image,
         epoch: u64,
-    ) -> Result<Arc<Rendering>, Status> {
+    ) -> Result<&'a mut Latest, Status> {
         let readable = image.check_readable(&self.range);
         readable.map_err(|error| command_error(&error))?;
         let revision = image.revision();
-        if let Some(latest) = latest
-            && latest.epoch == epoch
-            && self.is_unchanged(latest, image)
-        {
-            latest.revision = revision;
-            return latest.result.clone();
+        let unchanged = latest
+            .take()
+            .filter(|it| it.epoch == epoch && self.is_unchanged(it, image));
+        if let Some(unchanged) = unchanged {
+            return Ok(latest.insert(Latest {
+                revision,
+                ..unchanged
+            }));
         }
         let found = offload::range(image, &RangeOp::new(self.range.clone()));
         let kvs = found.map_err(|error| command_error(&error))?.kvs;
-        let bytes = kvs.iter().map(|it| it.key().len() + it.value().len()).sum();
-        let render = || self.selection.render(&kvs, bytes).map(Arc::new);
-        let result = match bytes >= JSON_OFFLOAD_BYTES {
-            true => block_in_place(render),
-            false => render(),
+        let (keys, bytes) = (
+            kvs.len(),
+            kvs.iter().map(|it| it.key().len() + it.value().len()).sum(),
+        );
+        let content = if bytes > KEY_DOCUMENT_BYTES_MAX {
+            Content::Rendered(Err(refuse(Refusal::Document(format!(
+                "the prefix holds over {} MiB; read a longer prefix, or use `skein kv export`",
+                KEY_DOCUMENT_BYTES_MAX >> 20
+            )))))
+        } else {
+            let _memory = HeldMemory::charge(size_of_val(&kvs[..]));
+            Content::Unrendered {
+                kvs,
+                bytes,
+                _memory,
+            }
         };
-        *latest = Some(Latest {
+        Ok(latest.insert(Latest {
             epoch,
             revision,
-            keys: kvs.len(),
-            result: result.clone(),
-        });
+            keys,
+            content,
+        }))
+    }
+
+    /// The rendering of `latest`, which is made only once.
+    pub(super) fn render(&self, latest: &mut Latest) -> Result<Arc<Rendering>, Status> {
+        let result = match &latest.content {
+            Content::Rendered(result) => return result.clone(),
+            Content::Unrendered { kvs, bytes, .. } if *bytes >= JSON_OFFLOAD_BYTES => {
+                block_in_place(|| self.selection.render(kvs))
+            }
+            Content::Unrendered { kvs, .. } => self.selection.render(kvs),
+        };
+        let result = result.map(Arc::new);
+        latest.content = Content::Rendered(result.clone());
         result
     }
 
@@ -158,9 +214,9 @@ impl Entry {
 }
 
 impl Selection {
-    fn render(&self, kvs: &[SharedKeyValue], bytes: usize) -> Result<Rendering, Status> {
+    fn render(&self, kvs: &[SharedKeyValue]) -> Result<Rendering, Status> {
         if is_prefix(&self.key) {
-            let body = self.document(kvs, bytes)?;
+            let body = self.document(kvs)?;
             return Ok(Rendering {
                 tag: tag::of_document(&body),
                 content_type: Some(JSON),
@@ -178,13 +234,7 @@ impl Selection {
         })
     }
 
-    fn document(&self, kvs: &[SharedKeyValue], bytes: usize) -> Result<Bytes, Status> {
-        if bytes > KEY_DOCUMENT_BYTES_MAX {
-            return Err(refuse(Refusal::Document(format!(
-                "the prefix holds over {} MiB; read a longer prefix, or use `skein kv export`",
-                KEY_DOCUMENT_BYTES_MAX >> 20
-            ))));
-        }
+    fn document(&self, kvs: &[SharedKeyValue]) -> Result<Bytes, Status> {
         let (prefix, encoding) = (&self.key, self.encoding);
         let included = kvs
             .iter()
@@ -194,7 +244,9 @@ impl Selection {
             let key = printable(&[prefix, error.key().as_bytes()].concat());
             refuse(Refusal::Document(format!("`{key}`: {error}")))
         })?;
-        Ok(Bytes::from(document + "\n"))
+        Ok(Bytes::from(
+            (document + "\n").into_bytes().into_boxed_slice(),
+        ))
     }
 
     fn content_type(&self, kv: &SharedKeyValue) -> Result<&'static str, Status> {
@@ -229,7 +281,8 @@ mod tests {
             for command in commands {
                 machine.apply(&Proposal::new(command));
             }
-            entry.render(&mut latest, &machine.image(), epoch).unwrap()
+            let latest = entry.refresh(&mut latest, &machine.image(), epoch);
+            entry.render(latest.unwrap()).unwrap()
         };
         let put = |key: &'static str, value: &'static str| Command::Put(PutOp::new(key, value));
         let first = after(vec![put("a/x", "1")], 0);

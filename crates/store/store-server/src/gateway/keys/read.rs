@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderValue, Response, StatusCode, header};
-use rpc::HeldMemory;
+use rpc::{HeldMemory, Reservation};
 use store_api::errors;
 use store_api::etcdserverpb::RangeRequest;
 use store_raft::Member;
@@ -24,6 +24,7 @@ use super::tag::Tags;
 use crate::auth::authorizer::{Authorizer, Login};
 use crate::corruption;
 use crate::gateway::error::full_response;
+use crate::gateway::renderings::Renderings;
 use crate::limits::{KEY_WAITER_BYTES, Limits};
 use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
@@ -40,6 +41,7 @@ pub(crate) struct KeyReader {
     pub(super) authorizer: Authorizer,
     pub(super) reader: Reader,
     pub(super) limits: Limits,
+    pub(in crate::gateway) renderings: Renderings,
     hub: Arc<WatchHub>,
     cache: Cache,
 }
@@ -54,6 +56,13 @@ pub(super) struct Read {
     _memory: HeldMemory,
 }
 
+/// The keys at one revision.
+struct Current {
+    revision: i64,
+    rendering: Arc<Rendering>,
+    reservation: Option<Reservation>,
+}
+
 impl KeyReader {
     pub(crate) fn new(
         authorizer: Authorizer,
@@ -66,6 +75,7 @@ impl KeyReader {
             reader,
             limits,
             hub,
+            renderings: Renderings::default(),
             cache: Cache::default(),
         }
     }
@@ -113,12 +123,13 @@ impl KeyReader {
             prev_kv: false,
         };
         loop {
-            let (revision, rendering) = self.current(read).await?;
-            let is_known = (read.known.as_ref()).is_some_and(|it| it.matches(&rendering.tag));
+            let current = Box::pin(self.current(read)).await?;
+            let (revision, tag) = (current.revision, &current.rendering.tag);
+            let is_known = (read.known.as_ref()).is_some_and(|it| it.matches(tag));
             if is_final || !is_known {
-                return Ok(Box::pin(respond(rendering, is_known, is_stale)).await);
+                return Ok(respond(current, is_known, is_stale));
             }
-            drop(rendering);
+            drop(current);
             let _counted = self.hub.count_watcher();
             is_final = tokio::select! {
                 biased;
@@ -127,6 +138,7 @@ impl KeyReader {
                 Ok(()) = auth_versions.changed() => false,
                 // The client may find the change on another server.
                 true = async { leaderless.wait_for(|it| *it).await.is_ok() }, if !is_stale => true,
+                refusal = rpc::wait_until_refused() => return Err(refusal),
             };
             // This server's silence does not show that nothing has changed.
             if is_final || is_stale {
@@ -152,24 +164,44 @@ impl KeyReader {
         }
     }
 
-    /// The newest revision and its rendering, if the caller may read that.
-    async fn current(&self, read: &Read) -> Result<(i64, Arc<Rendering>), Status> {
+    /// The newest state of the keys, if the caller may read that. A large response is rendered only
+    /// once it has a reservation.
+    async fn current(&self, read: &Read) -> Result<Current, Status> {
         let (store, entry) = (self.authorizer.store(), &read.entry);
-        let mut latest = entry.latest.lock().await;
-        // In this order, an image from before a repair is never paired with a later epoch.
-        let epoch = *self.hub.epochs().borrow();
-        let image = store.image();
-        corruption::check_path(store, RANGE_PATH)?;
-        if self.hub.is_suspended() {
-            return Err(errors::stopped());
+        let (mut reservation, mut has_reserved) = (None, false);
+        loop {
+            let mut locked = entry.latest.lock().await;
+            // In this order, an image from before a repair is never paired with a later epoch.
+            let epoch = *self.hub.epochs().borrow();
+            let (revision, latest) = {
+                let image = store.image();
+                corruption::check_path(store, RANGE_PATH)?;
+                if self.hub.is_suspended() {
+                    return Err(errors::stopped());
+                }
+                let authorized = image.auth().check_read(&read.login.caller, &entry.range);
+                authorized.map_err(auth_error)?;
+                (image.revision(), entry.refresh(&mut locked, &image, epoch)?)
+            };
+            let bytes = latest.response_bytes(read.known.as_ref());
+            if has_reserved || bytes < rpc::RESERVED_BYTES_MIN {
+                let _permit = self.renderings.admit(latest.unrendered_bytes()).await;
+                let rendering = entry.render(latest)?;
+                return Ok(Current {
+                    revision,
+                    rendering,
+                    reservation,
+                });
+            }
+            // Other clients may read these keys meanwhile, and the keys may change.
+            drop(locked);
+            (reservation, has_reserved) = (rpc::reserve_or_refuse(bytes).await?, true);
         }
-        let authorized = image.auth().check_read(&read.login.caller, &entry.range);
-        authorized.map_err(auth_error)?;
-        Ok((image.revision(), entry.render(&mut latest, &image, epoch)?))
     }
 }
 
-async fn respond(rendering: Arc<Rendering>, is_known: bool, is_stale: bool) -> Response<Body> {
+fn respond(current: Current, is_known: bool, is_stale: bool) -> Response<Body> {
+    let rendering = current.rendering;
     let tag = rendering.tag.clone();
     let mut response = match rendering.content_type {
         _ if is_known => {
@@ -180,7 +212,7 @@ async fn respond(rendering: Arc<Rendering>, is_known: bool, is_stale: bool) -> R
         None => key_error(&refuse(Refusal::Missing)),
         Some(content_type) => {
             let body = SharedBody(rendering);
-            let body = match rpc::reserve(body.as_ref().len()).await {
+            let body = match current.reservation {
                 Some(reservation) => reservation.attach(body),
                 None => rpc::tracked(Bytes::from_owner(body)),
             };
