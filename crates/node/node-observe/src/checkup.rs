@@ -62,7 +62,7 @@ impl ReportPart for CheckupPart {
             return;
         };
         report.checkup = Some(Checkup {
-            dials,
+            dials: dials.into_iter().flatten().collect(),
             disks: disks.into_iter().flatten().chain(hung).collect(),
             log_errors: self.log_errors(),
             backup: self.backup(),

@@ -1,5 +1,6 @@
 //! Finds this machine's address in its routing table. Nothing is sent.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -24,15 +25,17 @@ pub fn is_on_default_route(ip: IpAddr) -> Option<bool> {
     source_ip(UNROUTED[usize::from(ip.is_ipv6())]).map(|source| source == ip)
 }
 
-/// Whether this machine has `ip`. Binding it would also succeed with `ip_nonlocal_bind`.
+/// Whether this machine has `ip`. Binding it would also succeed with `ip_nonlocal_bind`. A lack of
+/// descriptors does not show that the address is gone.
 pub fn is_local_ip(ip: IpAddr) -> bool {
-    match ip {
+    let is_local = match ip {
         // The route to a secondary IPv4 address starts at the primary one.
         IpAddr::V4(_) => UdpSocket::bind((ip, 0))
             .and_then(|it| it.connect((ip, 9)))
-            .is_ok(),
-        IpAddr::V6(_) => source_ip(ip) == Some(ip),
-    }
+            .map(|()| true),
+        IpAddr::V6(_) => try_source_ip(ip).map(|source| source == Some(ip)),
+    };
+    is_local.unwrap_or_else(|error| lifecycle::is_exhausted(&error))
 }
 
 /// The addresses of all of this machine's interfaces. Blocks.
@@ -72,14 +75,18 @@ fn resolve(server: &HostPort, deadline: Instant) -> Vec<SocketAddr> {
 }
 
 fn source_ip(target: IpAddr) -> Option<IpAddr> {
+    try_source_ip(target).ok()?
+}
+
+fn try_source_ip(target: IpAddr) -> io::Result<Option<IpAddr>> {
     let any: IpAddr = match target {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     // Connecting a UDP socket only selects a route.
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((target, 9)).ok()?;
-    let source = socket.local_addr().ok()?.ip();
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect((target, 9))?;
+    let source = socket.local_addr()?.ip();
     let is_link_local = matches!(source, IpAddr::V6(ip) if ip.is_unicast_link_local());
-    (!source.is_loopback() && !source.is_unspecified() && !is_link_local).then_some(source)
+    Ok((!source.is_loopback() && !source.is_unspecified() && !is_link_local).then_some(source))
 }

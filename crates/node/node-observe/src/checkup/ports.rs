@@ -103,19 +103,32 @@ impl AddressBook {
     }
 }
 
-pub(super) async fn dial(target: DialTarget, address: HostPort, limit: Duration) -> Dial {
+/// `None` if this node lacks the descriptors to dial.
+pub(super) async fn dial(target: DialTarget, address: HostPort, limit: Duration) -> Option<Dial> {
     let address = address.to_string();
     let connected = AtomicBool::new(false);
     let reached = timeout(limit, reach(target.port, &address, limit, &connected)).await;
     let reached = reached.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    Dial {
+    result(target, address, reached, connected.into_inner())
+}
+
+fn result(
+    target: DialTarget,
+    address: String,
+    reached: io::Result<Duration>,
+    has_connected: bool,
+) -> Option<Dial> {
+    if reached.as_ref().is_err_and(lifecycle::is_exhausted) {
+        return None;
+    }
+    Some(Dial {
         target,
         address,
         round_trip_ms: reached.as_ref().ok().map(|it| it.as_millis() as u32),
         is_refused: matches!(&reached, Err(it) if it.kind() == io::ErrorKind::ConnectionRefused),
-        is_unserved: reached.is_err() && connected.into_inner(),
+        is_unserved: reached.is_err() && has_connected,
         error: reached.err().map(|error| error.to_string()),
-    }
+    })
 }
 
 /// Returns the time until any address of the host responds. No data is sent over TCP.
@@ -169,6 +182,25 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn a_lack_of_descriptors_proves_nothing_about_a_port() {
+        let failed_with = |errno: rustix::io::Errno| {
+            let (port, node) = (Port::Client, "n1".to_owned());
+            result(
+                DialTarget { port, node },
+                String::new(),
+                Err(errno.into()),
+                false,
+            )
+        };
+        assert_eq!(failed_with(rustix::io::Errno::MFILE), None);
+        assert!(
+            failed_with(rustix::io::Errno::CONNREFUSED)
+                .unwrap()
+                .is_refused
+        );
+    }
+
     #[tokio::test]
     async fn a_client_port_is_reached_only_while_it_is_served_and_counts_no_mismatch() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -178,14 +210,14 @@ mod tests {
             let limit = Duration::from_millis(millis);
             dial(DialTarget { port, node }, address.into(), limit)
         };
-        let held = dial_for(200).await;
+        let held = dial_for(200).await.unwrap();
         assert!(held.error.is_some() && held.is_unserved, "{held:?}");
 
         let port = rpc::Port::plain(rpc::Protocols::Http1Or2);
         let (mismatches, (stop, shutdown)) = (port.mismatches.clone(), ShutdownTrigger::new());
         let handler = Arc::new(rpc::Services::default());
         let server = tokio::spawn(rpc::serve(listener, port, handler, shutdown));
-        let served = dial_for(60_000).await;
+        let served = dial_for(60_000).await.unwrap();
         assert!(served.error.is_none() && !served.is_unserved, "{served:?}");
         stop.request();
         server.await.unwrap();

@@ -71,9 +71,12 @@ pub(super) struct Failure {
 
 impl Failure {
     pub(super) fn new(error: &io::Error) -> Self {
-        let remedy = match is_disk_full(error) {
-            true => "free some disk space, and this node resumes automatically",
-            false => "check the disk; this node resumes automatically once it works",
+        let remedy = if is_disk_full(error) {
+            "free some disk space, and this node resumes automatically"
+        } else if lifecycle::is_exhausted(error) {
+            "raise this node's limit on open files or memory; it resumes automatically"
+        } else {
+            "check the disk; this node resumes automatically once it works"
         };
         let text =
             format!("the log accepts no more writes because a write failed ({error}); {remedy}");
@@ -421,6 +424,13 @@ mod tests {
         assert_eq!(second[1].records[0].record.payload, "newer");
         shared.close();
         assert!(shared.take(|| false).is_none());
+    }
+
+    #[test]
+    fn a_lack_of_descriptors_is_not_blamed_on_the_disk() {
+        let text = |errno: rustix::io::Errno| Failure::new(&errno.into()).text;
+        assert!(!text(rustix::io::Errno::MFILE).contains("disk"));
+        assert!(text(rustix::io::Errno::IO).contains("check the disk"));
     }
 
     #[test]
