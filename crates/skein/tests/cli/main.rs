@@ -212,7 +212,7 @@ fn keys_and_values_are_arbitrary_bytes() {
         node.script(|script| script.keys[&b"k\xff"[..]].clone()),
         &b"\x00\xfe\n"[..]
     );
-    assert_eq!(run(&["get".as_ref(), key], b""), b"\\x00\\xfe\\n\n");
+    assert_eq!(run(&["get".as_ref(), key], b""), b"\x00\xfe\n\n");
     let raw = run(&["get".as_ref(), key, "--print-value-only".as_ref()], b"");
     assert_eq!(raw, b"\x00\xfe\n\n");
     let json = run(&["get".as_ref(), key, "-o".as_ref(), "json".as_ref()], b"");

@@ -88,6 +88,7 @@ fn a_script_gets_a_value_unchanged() {
         ..Script::default()
     });
     assert_eq!(run_against(&node, "get text").text(), format!("{HEBREW}\n"));
-    let raw = run_against(&node, "get any --print-value-only");
-    assert_eq!(raw.text(), format!("{TRICKY}\n"));
+    for line in ["get any", "get any --print-value-only"] {
+        assert_eq!(run_against(&node, line).text(), format!("{TRICKY}\n"));
+    }
 }

@@ -34,8 +34,8 @@ Examples:
   skein get greeting --rev 12          # the value at revision 12
   skein get greeting --print-revision  # for `put --if-revision`
 
-For one key, the value is printed; for a prefix, one KEY<tab>VALUE line per key. Unprintable bytes
-are escaped as \\xNN, except with --print-value-only.")]
+For one key, the value and a newline are printed: unchanged in a pipe or a file, and with unprintable
+bytes escaped as \\xNN on a terminal. For a prefix, each key is one escaped KEY<tab>VALUE line.")]
 pub struct Get {
     /// Key to read, or prefix with --prefix (`''` matches every key)
     key: OsString,
@@ -113,7 +113,9 @@ impl MeshCommand for Get {
         if response.kvs.is_empty() && !self.prefix {
             return Err(no_key(&self.key, Action::Get, session, output.format()).await);
         }
-        if self.print_value_only {
+        let is_for_script = output.format() == Format::Text && !output.is_terminal();
+        let is_one_value = !(self.prefix || self.keys_only || self.print_revision);
+        if self.print_value_only || (is_one_value && is_for_script) {
             let values = response
                 .kvs
                 .iter()
@@ -125,15 +127,7 @@ impl MeshCommand for Get {
         {
             return output.raw(format!("{}\n", kv.mod_revision).as_bytes());
         }
-        let report = GetReport::new(&response, &self);
-        if let (Shape::Value, [entry]) = (report.shape, &report.rows[..])
-            && output.format() == Format::Text
-            && !output.is_terminal()
-        {
-            // Scripts get a text value unchanged, including bidirectional marks.
-            return output.raw(format!("{}\n", entry.value_block()).as_bytes());
-        }
-        output.show(&report)
+        output.show(&GetReport::new(&response, &self))
     }
 }
 

@@ -190,3 +190,18 @@ fn a_wait_overwrites_its_progress_and_leaves_only_the_result() {
     assert_eq!(run_against(&start(), &line).err, log);
     assert!(on_terminal(&start(), 80, "TERM=dumb", &line).starts_with(&log));
 }
+
+#[test]
+fn a_value_is_escaped_on_a_terminal() {
+    if lacks_terminals() {
+        return;
+    }
+    let node = FakeNode::start(Script {
+        keys: [("any".into(), super::TRICKY.into())].into(),
+        ..Script::default()
+    });
+    for variables in ["", "TERM=dumb"] {
+        let shown = on_terminal(&node, 80, variables, "get any");
+        assert_eq!(shown, format!("{}\n", super::SHOWN));
+    }
+}
