@@ -2,12 +2,14 @@
 
 use std::cell::RefCell;
 use std::io;
+use std::net::Shutdown;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use http2_proto::{Connection, WindowBudget};
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
@@ -36,8 +38,16 @@ pub(crate) struct Transport {
     is_write_blocked: bool,
     /// The last read stopped because too much output was waiting.
     is_read_paused: bool,
+    output: Output,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Output {
+    Open,
+    /// A write has failed, and the input that arrived before that is still being read.
+    Discarded,
     /// The socket has ended or failed.
-    is_ended: bool,
+    Ended,
 }
 
 impl Transport {
@@ -49,7 +59,7 @@ impl Transport {
             socket,
             is_write_blocked: false,
             is_read_paused: false,
-            is_ended: false,
+            output: Output::Open,
         }
     }
 
@@ -95,7 +105,7 @@ impl Transport {
 
     /// Writes the output. Ready when the connection has closed and nothing more can be written.
     pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.is_ended {
+        if self.output == Output::Ended {
             return Poll::Ready(());
         }
         let flushed = self.poll_flush(cx);
@@ -103,10 +113,12 @@ impl Transport {
         match flushed {
             Poll::Ready(Ok(())) if self.connection.is_closed() => return self.poll_shutdown(cx),
             Poll::Ready(Err(error)) => {
-                // A peer may have responded before it closed.
-                self.read(cx);
-                self.fail(&error);
-                return Poll::Ready(());
+                // A peer may have sent responses and a GOAWAY before it closed, which the poller
+                // has not reported yet. After the shutdown, reading ends once it has taken those.
+                tracing::debug!(%error, "a write to an HTTP/2 connection failed");
+                let _ = SockRef::from(self.socket.socket()).shutdown(Shutdown::Read);
+                self.output = Output::Discarded;
+                cx.waker().wake_by_ref();
             }
             _ => {}
         }
@@ -118,6 +130,9 @@ impl Transport {
     }
 
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.output == Output::Discarded {
+            return (self.connection).poll_write(|bytes| Poll::Ready(Ok(bytes.len())));
+        }
         let mut socket = Pin::new(&mut self.socket);
         ready!(
             self.connection
@@ -136,13 +151,15 @@ impl Transport {
             Pin::new(&mut self.socket).poll_shutdown(cx)
         };
         self.is_write_blocked = ended.is_pending();
-        self.is_ended = ended.is_ready();
+        if ended.is_ready() {
+            self.output = Output::Ended;
+        }
         ended.map(drop)
     }
 
     fn fail(&mut self, error: &io::Error) {
         tracing::debug!(%error, "the socket of an HTTP/2 connection failed");
-        self.is_ended = true;
+        self.output = Output::Ended;
         self.connection.abort();
     }
 }
@@ -150,5 +167,55 @@ impl Transport {
 impl SocketOwner for RefCell<Transport> {
     fn with_socket(&self, action: &mut dyn FnMut(&TcpStream)) {
         action(self.borrow().socket.socket());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::io::Write as _;
+    use std::time::Duration;
+
+    use http2_proto::{RequestLine, StreamError};
+    use proxy_config::compiled::Http2Options;
+    use rustix::event::{PollFd, PollFlags, poll};
+
+    use super::*;
+    use crate::protocol::http2::settings;
+
+    /// Empty SETTINGS, a 200 that ends stream 1, and a GOAWAY that names it as the last one.
+    const LAST_FRAMES: [&[u8]; 3] = [
+        &[0, 0, 0, 4, 0, 0, 0, 0, 0],
+        &[0, 0, 1, 1, 5, 0, 0, 0, 1, 0x88],
+        &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0],
+    ];
+
+    #[tokio::test]
+    async fn what_a_server_sent_before_its_reset_is_read_after_a_write_has_failed() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap());
+        let socket = socket.await.unwrap();
+        let config = settings::shared(Http2Options::default(), 1 << 16);
+        let (connection, client) = Connection::client(config);
+        let send = || client.send_request(RequestLine::connect("a:1"), false, |_| ());
+        let streams = [send().unwrap(), send().unwrap()];
+
+        // Nothing is awaited until the write, so the poller cannot report the input first.
+        let (mut server, _) = listener.accept().unwrap();
+        server.write_all(&LAST_FRAMES.concat()).unwrap();
+        let linger = SockRef::from(&server).set_linger(Some(Duration::ZERO));
+        linger.unwrap();
+        drop(server);
+        poll(&mut [PollFd::new(&socket, PollFlags::HUP)], None).unwrap();
+        let mut transport = Transport::new(connection, socket.into());
+        poll_fn(|cx| {
+            transport.read(cx);
+            transport.poll_write(cx)
+        })
+        .await;
+
+        let response = poll_fn(|cx| streams[0].poll_response(cx)).await;
+        assert_eq!(response.unwrap().status, 200);
+        assert_eq!(streams[1].error(), Some(StreamError::NotProcessed));
     }
 }
