@@ -282,3 +282,36 @@ fn a_services_lost_write_is_settled_or_reported_as_unknown() {
     assert_eq!(unknown.header("skein-proposed"), Some("unknown"));
     assert!(unknown.body.contains("outcome is unknown"), "{unknown:?}");
 }
+
+#[test]
+fn a_write_that_gets_403_when_its_service_loses_its_keys_was_not_applied() {
+    let mesh = SecureMesh::for_services(1);
+    for round in 0..5 {
+        mesh.apply(SERVICE);
+        let written = &AtomicU64::new(0);
+        let write_until_refused = |writer: usize, mut keys: Keys| {
+            for count in 0.. {
+                let path = format!("/{round}/{writer}/{count}");
+                match keys.put(&path, "1").connection.read_response().unwrap() {
+                    response if response.status == 204 => written.fetch_add(1, Ordering::Relaxed),
+                    response => return (path, response.status),
+                };
+            }
+            unreachable!()
+        };
+        let writers = Vec::from_iter((0..4).map(|_| Keys::open(&mesh.nodes[0])));
+        thread::scope(|scope| {
+            let start = |(writer, keys)| scope.spawn(move || write_until_refused(writer, keys));
+            let writers = Vec::from_iter(writers.into_iter().enumerate().map(start));
+            until("writes succeed", || written.load(Ordering::Relaxed) > 20);
+            mesh.apply("{kind: Service, name: shop, nodes: all}");
+            for writer in writers {
+                let (path, status) = writer.join().unwrap();
+                if status != 504 {
+                    assert_eq!(status, 403);
+                    mesh.skein(&["get", &format!("{PREFIX}{path}")]).exits(4);
+                }
+            }
+        });
+    }
+}

@@ -73,6 +73,19 @@ const METHODS: &[(&str, &[&str])] = &[
     ("grpc.health.v1.Health", &["Watch"]),
 ];
 
+/// Those of [`METHODS`] that change the store.
+const WRITES: [&str; 9] = [
+    "Put",
+    "DeleteRange",
+    "Txn",
+    "LeaseGrant",
+    "LeaseRevoke",
+    "Commit",
+    "Unlock",
+    "Proclaim",
+    "Resign",
+];
+
 /// Handles the calls that were taken from their envelopes. Cheap to clone.
 #[derive(Clone)]
 pub struct KeyAccess {
@@ -126,11 +139,15 @@ impl KeyAccess {
         blank.uri_mut().clone_from(&head.uri);
         blank.method_mut().clone_from(&head.method);
         let (tenant, call) = (account::name(&claim.service), Call::from_parts(head, body));
+        let (may_write, is_probe) = (may_write(&call), call.uri().path() == PROBE_PATH);
         let responding = rpc::handle_as_tenant(&tenant, &*self.store_services, call);
-        let mut revoked = Box::pin(self.revocation(claim));
+        let revoked = self.revocation(claim);
+        let mut revoked =
+            Box::pin(revoked.map(move |it| if may_write { unknown(&it) } else { it }));
         tokio::select! {
             biased;
-            status = &mut revoked => rejection(&blank, status),
+            // A denied probe would make the node try other servers, instead of reporting the denial.
+            status = &mut revoked, if !is_probe => rejection(&blank, status),
             response = responding => body::until(response, revoked),
         }
     }
@@ -240,6 +257,19 @@ impl KeyAccess {
         })
         .await
     }
+}
+
+/// Whether the call's effect would outlast it. A cancelled wait for a lock or an election has none.
+fn may_write(call: &Call) -> bool {
+    matches!(Operation::of(call), Operation::Method { name, .. } if WRITES.contains(&name))
+}
+
+/// A denial would claim that the write was not applied.
+fn unknown(denial: &Status) -> Status {
+    let cause = denial.message().trim_start_matches("skein: ");
+    Proposed::Unknown.mark(Status::unknown(format!(
+        "skein: the service lost its keys during this write, which may have been applied: {cause}"
+    )))
 }
 
 fn is_listed(service: &str, name: &str) -> bool {
