@@ -83,6 +83,35 @@ fn a_team_restarts_its_workers_and_learns_of_forced_kills() {
 }
 
 #[test]
+fn a_restart_fails_without_a_node_that_may_run_the_service() {
+    real_timeouts();
+    let starts = NamedTempFile::new().unwrap();
+    let mut mesh = SecureMesh::for_services(1);
+    let agent = mesh.add_agent(&["--label", "tier=edge"]);
+    mesh.apply(&settings("old"));
+    let mut run = mesh.nodes[0].run(&["shop/jobs", "--follow-settings", "--settings-env=MODE"]);
+    run.args(["--stop-timeout", "200ms", "--", "sh", "-c", WORKER])
+        .arg(starts.path());
+    let _worker = Lines::spawn(run.env("SKEIN_PARENT_PID", std::process::id().to_string()));
+    until("the worker runs", || {
+        let listed = mesh.skein(&["services", "shop/jobs"]);
+        listed.stdout.contains("CURRENT")
+    });
+    mesh.nodes[agent].kill();
+    let restart = || mesh.nodes[0].skein(&["restart", "shop/jobs"]);
+    let failed = restart().exits(1);
+    assert_has(&failed.stdout, "restarted 1 of 1");
+    assert_has(&failed.stderr, "no instance on n2 can be restarted");
+
+    let config = NamedTempFile::new().unwrap();
+    let service = "{kind: Service, namespace: shop, name: jobs, nodes: [n1]}";
+    std::fs::write(&config, service).unwrap();
+    let path = config.path().to_str().unwrap();
+    mesh.nodes[0].skein(&["apply", "-f", path]).ok();
+    until("the node is excluded", || restart().code == 0);
+}
+
+#[test]
 fn a_probe_that_fails_every_instance_is_reported() {
     // It accepts connections, and speaks no HTTP.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mesh_report::view::{Instances, SettingsRow, SettingsState};
+use mesh_report::view::{Instances, MissingNode, SettingsRow, SettingsState};
 use serde::Serialize;
 
 /// The instances that ran when the command started.
@@ -11,8 +11,6 @@ pub(super) struct Sequence {
     pub(super) instances: Vec<Instance>,
     /// The instances and nodes that take no request, each with the cause.
     pub(super) skipped: Vec<String>,
-    /// The nodes that do not respond, and were not known to run the Service.
-    absent: Vec<String>,
     retries: bool,
 }
 
@@ -63,9 +61,6 @@ impl Sequence {
         Self {
             instances: instances.collect(),
             skipped: skipped(view),
-            absent: Vec::from_iter(missing(view, false).map(|(node, reason)| {
-                format!("{node} {reason}; if it runs this service, restart that once it is back")
-            })),
             retries,
         }
     }
@@ -129,7 +124,6 @@ impl Sequence {
         self.instances
             .iter()
             .flat_map(|it| &it.warnings)
-            .chain(&self.absent)
             .cloned()
             .collect()
     }
@@ -186,10 +180,12 @@ fn skipped(view: &Instances) -> Vec<String> {
         }
     }
     let mut lines = Vec::new();
-    for (node, reason) in missing(view, true) {
+    // Only the node itself knows of its workers, and of instances whose registration has expired.
+    for MissingNode { node, reason } in &view.origin.missing {
         others.retain(|(other, _), _| *other != node);
         lines.push(format!(
-            "no instance on {node} can be restarted: the node {reason}"
+            "no instance on {node} can be restarted: the node {reason}; repeat the command once it \
+             is back, or else remove the node, or set the Service's `nodes` to exclude it"
         ));
     }
     for ((node, _), address) in others {
@@ -201,13 +197,6 @@ fn skipped(view: &Instances) -> Vec<String> {
         lines.push(format!("{} cannot be restarted: {cause}", row.name()));
     }
     lines
-}
-
-/// The nodes that do not respond and have a registered instance, or those that have none.
-fn missing(view: &Instances, has_instance: bool) -> impl Iterator<Item = (&String, &String)> {
-    let instances = || view.services.iter().flat_map(|it| &it.instances);
-    let all = view.origin.missing.iter().map(|it| (&it.node, &it.reason));
-    all.filter(move |(node, _)| instances().any(|it| it.node == **node) == has_instance)
 }
 
 fn holders(view: &Instances) -> impl Iterator<Item = &SettingsRow> {
@@ -271,20 +260,12 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_node_is_a_problem_only_if_it_has_an_instance() {
+    fn a_missing_node_is_a_problem_with_or_without_a_registered_instance() {
         let mut view = view(&[holder(0)]);
         view.origin.missing.push(Default::default());
-        let sequence = Sequence::new(&view, false);
-        assert_eq!(
-            (sequence.problems().len(), sequence.warnings().len()),
-            (0, 1)
-        );
+        assert_eq!(Sequence::new(&view, false).problems().len(), 1);
         view.services[0].instances.push(Default::default());
-        let sequence = Sequence::new(&view, false);
-        assert_eq!(
-            (sequence.problems().len(), sequence.warnings().len()),
-            (1, 0)
-        );
+        assert_eq!(Sequence::new(&view, false).problems().len(), 1);
     }
 
     #[test]

@@ -5,6 +5,8 @@ use mesh_report::view::{Instances, ServiceInstances, ViewError};
 use node_config::history::Access;
 use node_mesh::reports::{Fetched, Reporters};
 use node_services::catalog::Catalog;
+use proxy_config::compiled::ResourceName;
+use proxy_config::resource::NodeSelector;
 use store_mvcc::Caller;
 
 use crate::views::context::Context;
@@ -59,11 +61,36 @@ pub(super) fn build(
         let message = "there is no such service; see `skein services`";
         return Err(ViewError::NotFound(message.to_owned()));
     }
+    let mut origin = context.origin_of(fetched);
+    if let (Some((namespace, name)), [shown]) = (wanted, &services[..]) {
+        let name = ResourceName {
+            namespace: namespace.into(),
+            name: name.into(),
+        };
+        let service = context.active.compiled.config.services.get(&name);
+        let selector = service.and_then(|it| it.nodes.as_ref());
+        origin.missing.retain(|missing| {
+            shown.instances.iter().any(|it| it.node == missing.node)
+                || selector.is_none_or(|it| may_select(it, &missing.node, context))
+        });
+    }
     Ok(Instances {
-        origin: context.origin_of(fetched),
+        origin,
         services,
         omitted,
     })
+}
+
+/// The labels of a node that does not respond may be unknown.
+fn may_select(selector: &NodeSelector, node: &str, context: &Context) -> bool {
+    match selector {
+        NodeSelector::Names(names) => names.iter().any(|it| it.as_str() == node),
+        NodeSelector::Labels(wanted) => {
+            let known = context.status.nodes.iter().find(|it| it.name == node);
+            let labels = known.map(|it| &it.labels).filter(|it| !it.is_empty());
+            labels.is_none_or(|it| wanted.iter().all(|(key, value)| it.get(key) == Some(value)))
+        }
+    }
 }
 
 /// The namespace and the name in a `service` parameter.
