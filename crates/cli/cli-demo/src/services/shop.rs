@@ -120,7 +120,7 @@ impl Shop {
     }
 
     async fn start_all(&mut self, steps: &mut Steps<'_, '_>) -> Result<(), CommandError> {
-        self.start_node(0, &["init", "--trust-domain", "demo"])?;
+        self.start_node(0, &["init", "--new-mesh", "--trust-domain", "demo"])?;
         for node in 1..self.layout.nodes.len() {
             self.join(node, steps).await?;
         }
