@@ -6,6 +6,7 @@ mod discovery;
 mod enforcement;
 mod fallback;
 mod forward;
+mod full_store;
 mod identity;
 mod keys;
 mod keys_http;

@@ -175,7 +175,7 @@ impl LockRequest {
         }
         let report = |change| notify(LockEvent::Store(change));
         loop {
-            let grant = || Lease::grant(&self.client, self.ttl, self.clock);
+            let grant = || Lease::grant(&self.client, 0, self.ttl, self.clock);
             let lease = Arc::new(match grant().await {
                 Ok(lease) => lease,
                 // A store that never responded is probably at another address.

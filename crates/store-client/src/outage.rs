@@ -111,17 +111,21 @@ where
 pub(crate) fn is_transient(error: &ClientError) -> bool {
     match error {
         ClientError::Unavailable { .. } | ClientError::OutcomeUnknown { .. } => true,
-        ClientError::Answered { code, message } => {
-            // A full store or prefix has the same code as an overloaded server.
-            let is_full = message.starts_with(errors::no_space().message())
-                || message.starts_with(KEY_POLICY_REFUSED);
+        ClientError::Answered { code, .. } => {
             matches!(
                 code,
                 Code::Cancelled | Code::DeadlineExceeded | Code::ResourceExhausted
-            ) && !is_full
+            ) && !is_full(error)
         }
         _ => false,
     }
+}
+
+/// Whether the store or a prefix is full, which has the same code as an overloaded server.
+pub fn is_full(error: &ClientError) -> bool {
+    matches!(error, ClientError::Answered { code: Code::ResourceExhausted, message }
+        if message.starts_with(errors::no_space().message())
+            || message.starts_with(KEY_POLICY_REFUSED))
 }
 
 #[cfg(test)]

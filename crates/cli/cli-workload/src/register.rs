@@ -12,10 +12,11 @@ use cli_base::client::outage;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::{Output, Report};
+use lifecycle::Backoff;
 use proxy_config::check_registration;
 use serde::Serialize;
 use store_api::etcdserverpb::PutRequest;
-use store_client::outage::retry;
+use store_client::outage::{is_full, retry};
 use store_client::{Client, ClientError, Lease, Tried};
 
 /// Parts of the errors of a TLS handshake that no retry can fix.
@@ -26,6 +27,9 @@ const TLS_MISMATCHES: [&str; 4] = [
     "certificate is not valid for",
 ];
 
+/// The pause between attempts while the store is full.
+const FULL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
+
 /// Register a service endpoint for as long as this command runs
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -35,7 +39,7 @@ Examples:
 
 Every Cluster with `service: web` uses the endpoint. The registration is a key bound to a lease, so
 it expires if this machine fails. Any etcd client can register an endpoint in the same way. While the
-store is unavailable, the command keeps trying.")]
+store is unavailable or full, the command keeps trying.")]
 pub struct Register {
     /// Service name, as referenced by a Cluster's `service` field
     service: String,
@@ -152,8 +156,9 @@ impl MeshCommand for Register {
                 result => result.map(Ok),
             }
         };
+        let first = || async { retry(first_attempt, &report_outage).await? };
         let mut lease = tokio::select! {
-            result = Box::pin(retry(first_attempt, &report_outage)) => result??,
+            result = Box::pin(until_space(first, output)) => result?,
             signal = &mut terminated => {
                 let signal = signal.map_err(failed_to_listen)?;
                 output.note(&format!("{signal}: stopped before the endpoint was registered"));
@@ -173,7 +178,7 @@ impl MeshCommand for Register {
                 }
                 // This process stalled for longer than the TTL, or the lease was revoked.
                 output.note("the lease was lost; registering again");
-                retry(register, &report_outage).await
+                Box::pin(until_space(|| retry(register, &report_outage), output)).await
             };
             let next = tokio::select! {
                 next = replacement => next?,
@@ -186,6 +191,24 @@ impl MeshCommand for Register {
         lease.revoke().await?;
         output.note(&format!("{signal}: deregistered"));
         Ok(())
+    }
+}
+
+/// Repeats `attempt` while the store is full, and reports that once.
+async fn until_space<F>(attempt: impl Fn() -> F, output: &mut Output<'_>) -> F::Output
+where
+    F: Future<Output = Result<Lease, ClientError>>,
+{
+    let mut backoff = FULL_BACKOFF;
+    loop {
+        match attempt().await {
+            Err(error) if is_full(&error) && backoff.failures() == 0 => {
+                output.note(&format!("{error}; see `skein doctor`; retrying"));
+            }
+            Err(error) if is_full(&error) => {}
+            result => return result,
+        }
+        backoff.wait().await;
     }
 }
 
@@ -206,7 +229,7 @@ async fn put_with_lease(
     value: &str,
     ttl: Duration,
 ) -> Result<Lease, ClientError> {
-    let lease = store.lease(ttl).await?;
+    let lease = store.registration_lease(ttl).await?;
     let request = PutRequest {
         key: key.to_owned().into(),
         value: value.to_owned().into(),

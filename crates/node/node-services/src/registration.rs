@@ -17,6 +17,7 @@ use node_trust::identity::verifier::MeshCaller;
 use proxy_config::compiled::{Instance, InstanceDetails, Labels, ResourceName};
 use proxy_config::{Address, ConfigSet, Registration, check_registration, registration_key};
 use rpc::MessageLimits;
+use store_api::errors;
 use store_mvcc::{
     Caller, Command, DeleteOp, GrantOp, Image, KeepAliveOp, KeyRange, Op, PutOp, TxnOp,
 };
@@ -49,6 +50,8 @@ pub struct RegistrationService {
 #[derive(Debug, Default)]
 struct Plan {
     values: BTreeMap<Bytes, Bytes>,
+    /// The key of each instance that is not refused, by its position in the request.
+    keys: BTreeMap<u32, Bytes>,
     refusals: BTreeMap<u32, String>,
 }
 
@@ -73,10 +76,18 @@ impl Instances for RegistrationService {
             let set = config.at_least(&current).for_node(&node.name).set.clone();
             Plan::new(&set, &node, &request)
         });
-        let Plan { values, refusals } = plan.await;
-        self.write(&image, lease, values).await?;
+        let mut plan = plan.await;
+        if let Err(status) = self.write(&image, lease, plan.values.clone()).await {
+            if status.message() != errors::no_space().message() {
+                return Err(status);
+            }
+            // Instances that have ended must still be removed.
+            let image = self.authority.records.image().await?;
+            plan.keep_stored(&image, lease);
+            self.write(&image, lease, plan.values).await?;
+        }
         Ok(Response::new(RegisterResponse {
-            refusals: refusals.into_iter().collect(),
+            refusals: plan.refusals.into_iter().collect(),
         }))
     }
 }
@@ -109,11 +120,27 @@ impl Plan {
         let mut plan = Self::default();
         for (index, instance) in (0..).zip(&request.instances) {
             match key_value(config, node, request, instance) {
-                Ok((key, value)) => drop(plan.values.insert(key.into(), value.into())),
+                Ok((key, value)) => {
+                    plan.keys.insert(index, key.clone().into());
+                    plan.values.insert(key.into(), value.into());
+                }
                 Err(refusal) => drop(plan.refusals.insert(index, refusal)),
             }
         }
         plan
+    }
+
+    /// Refuses the instances that a full store does not hold yet, and leaves the others unchanged.
+    fn keep_stored(&mut self, image: &Image, lease: i64) {
+        for (index, key) in &self.keys {
+            if let Some(stored) = image.get(key).filter(|it| it.lease == lease) {
+                self.values.insert(key.clone(), stored.shared_value());
+            } else {
+                self.values.remove(key);
+                let refusal = "the store is full; see `skein doctor`";
+                self.refusals.insert(*index, refusal.to_owned());
+            }
+        }
     }
 }
 
@@ -266,7 +293,9 @@ mod tests {
             api::Instance::default(),
         ];
         for (tier, expected) in [("data", &[1, 3, 4, 5, 6][..]), ("web", &[1, 2, 3, 4, 5, 6])] {
-            let Plan { values, refusals } = plan("n1", tier, instances.clone());
+            let Plan {
+                values, refusals, ..
+            } = plan("n1", tier, instances.clone());
             assert_eq!(Vec::from_iter(refusals.into_keys()), expected);
             assert_eq!(values.len() + expected.len(), instances.len());
         }
@@ -283,6 +312,23 @@ mod tests {
         assert_eq!(register(&mut machine, "n1", &[82]), 2);
         assert_eq!(register(&mut machine, "n1", &[]), 1);
         assert_eq!(machine.image().lease_count(), 1);
+    }
+
+    #[test]
+    fn a_full_store_refuses_only_new_instances_and_still_removes_old_ones() {
+        let (mut machine, lease) = (Machine::new(), lease_id(&"n1".parse().unwrap()));
+        register(&mut machine, "n1", &[80, 81]);
+        let ports = ["127.0.0.1:82", "127.0.0.1:81"];
+        let mut plan = plan("n1", "web", ports.map(|it| instance("api", it, 0)).into());
+        let image = machine.image();
+        plan.keep_stored(&image, lease);
+        assert_eq!(Vec::from_iter(plan.refusals.into_keys()), [0]);
+        for command in commands(&image, lease, plan.values) {
+            assert!(!image.could_grow(&command));
+            machine.apply(&Proposal::internal(command)).result.unwrap();
+        }
+        let image = machine.image();
+        assert_eq!(Vec::from_iter(image.lease_keys(lease)), [&plan.keys[&1]]);
     }
 
     #[test]

@@ -150,7 +150,7 @@ pub enum NodeMessage {
         /// The cause and the remedy.
         message: String,
     },
-    /// The command also listens where other machines can reach it. It precedes [`Self::Registered`],
+    /// The command also listens where other machines can reach it. It precedes [`Self::Ready`],
     /// and is sent for each start of the command, and after each change.
     Exposed {
         /// An address other than loopback, usually a wildcard.
@@ -158,8 +158,13 @@ pub enum NodeMessage {
         /// Whether an enforced policy decides who may call the Service.
         is_restricted: bool,
     },
-    /// The instance is registered and healthy.
-    Registered,
+    /// The instance is healthy, and either registered or waiting only for the store.
+    #[serde(rename = "registered")]
+    Ready {
+        /// The store is unavailable, so the instance is not registered yet.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_pending: bool,
+    },
     /// The instance is deregistered, and its command can stop.
     Drained,
     /// Asks whether the command or one of its descendants holds a socket.

@@ -37,7 +37,14 @@ impl Client {
     /// # Errors
     /// See [`Client::write_once`].
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, ClientError> {
-        Lease::grant(self, ttl, NO_CLOCK).await
+        Lease::grant(self, 0, ttl, NO_CLOCK).await
+    }
+
+    /// Like [`Client::lease`], for a registration. In a full store, leases whose id the client has
+    /// chosen have a reserve of their own.
+    #[doc(hidden)]
+    pub async fn registration_lease(&self, ttl: Duration) -> Result<Lease, ClientError> {
+        Lease::grant(self, rand::random_range(1..=i64::MAX), ttl, NO_CLOCK).await
     }
 }
 
@@ -102,12 +109,13 @@ impl Lease {
 
     pub(crate) async fn grant(
         client: &Client,
+        id: i64,
         ttl: Duration,
         clock: Clock,
     ) -> Result<Self, ClientError> {
         let renewal = Renewal::now(ttl, clock);
         let ttl = i64::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
-        let granted = Box::pin(client.lease_grant(LeaseGrantRequest { ttl, id: 0 })).await?;
+        let granted = Box::pin(client.lease_grant(LeaseGrantRequest { ttl, id })).await?;
         let renewal = renewal.acknowledged(granted.ttl);
         let state = watch::Sender::new(State {
             renewal,

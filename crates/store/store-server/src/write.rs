@@ -40,7 +40,7 @@ use crate::request::response::{WriteOutcome, command_error};
 use crate::write::admission::Admission;
 use crate::write::admission_queue::AdmissionQueue;
 use crate::write::key_policies::{AUTHOR_REQUIRED, KeyPolicies, check_author, lacks_author};
-use crate::write::quota::Quota;
+use crate::write::quota::{LeaseId, Quota};
 use crate::write::reserved::{Route, check_compares, route};
 
 /// How long a forwarded write waits for this node to apply it. If the node lags further, its
@@ -225,7 +225,10 @@ impl Writer {
         }
         let assigns_id = id.is_none();
         match self.send(write, assigns_id).await {
-            Err(status) => Box::pin(self.recover(write, assigns_id, status)).await,
+            Err(status) => {
+                quota::record_refusal(&write.proposal.caller, &status);
+                Box::pin(self.recover(write, assigns_id, status)).await
+            }
             outcome => outcome,
         }
     }
@@ -400,7 +403,7 @@ impl Writer {
             check_writable(image, &proposal.caller, &proposal.command)
                 .map(|()| policies.needs_check(image, &proposal.command))
         })?;
-        let command = proposal.command;
+        let (lease_id, command) = (LeaseId::of(&proposal.command), proposal.command);
         proposal.command = store.check_image(|image| lease_clock.stamp(command, image, limits));
         let (caller, command) = (&proposal.caller, &proposal.command);
         versions.check_command(command).map_err(WriteError::Final)?;
@@ -428,7 +431,7 @@ impl Writer {
                     Box::pin(lease_clock.keep_alive(store, proposal.caller, op)).await?
                 }
                 _ => {
-                    quota.check(command).map_err(WriteError::Final)?;
+                    (quota.check_direct(caller, command, lease_id)).map_err(WriteError::Final)?;
                     proposal.history = internal::hide_history(command).map(Box::new);
                     store.propose(&proposal).await?
                 }

@@ -347,7 +347,8 @@ impl Task {
                 tracing::info!("accepted by the node");
             }
             Event::Waiting(reason) => tracing::info!("waiting for {reason}"),
-            Event::Registered => tracing::info!("registered"),
+            Event::Ready { is_pending: false } => tracing::info!("registered"),
+            Event::Ready { is_pending: true } => tracing::info!("waiting for the store"),
             Event::Warning(message) => tracing::warn!("{message}"),
             Event::Failed(error @ SessionError::Refused(_)) => {
                 self.report(&error);

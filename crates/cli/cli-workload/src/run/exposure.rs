@@ -53,7 +53,7 @@ impl Exposure {
     /// Returns the reason if the command must be stopped now.
     pub(super) fn observe(&mut self, event: &Event, service: &str) -> Option<String> {
         match event {
-            Event::Registered => self.was_registered = true,
+            Event::Ready { .. } => self.was_registered = true,
             Event::Failed(_) => self.is_established = self.was_registered,
             Event::Exposed { .. } if self.is_tolerated || self.refusal.is_some() => {}
             Event::Exposed {
@@ -90,7 +90,7 @@ mod tests {
                     exposure.restart();
                     continue;
                 }
-                'r' => Event::Registered,
+                'r' => Event::Ready { is_pending: false },
                 'l' => Event::Failed(io::Error::other("lost").into()),
                 _ => Event::Exposed {
                     address: ([0, 0, 0, 0], 80).into(),

@@ -136,9 +136,14 @@ impl Progress {
                 }
             }
             Event::Waiting(reason) => self.note(format!("waiting for {reason}")),
-            Event::Registered => {
+            Event::Ready { is_pending } => {
                 lifecycle::supervisor::ready();
-                self.note(format!("registered as an instance of {}", self.service));
+                let state = if is_pending {
+                    "the command is ready; waiting for the store to list it"
+                } else {
+                    "registered"
+                };
+                self.note(format!("{state} as an instance of {}", self.service));
             }
             Event::Warning(message) => self.warn(&message),
             Event::Failed(error) => {

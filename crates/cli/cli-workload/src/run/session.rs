@@ -61,7 +61,10 @@ pub(crate) enum Event {
         address: SocketAddr,
         is_restricted: bool,
     },
-    Registered,
+    /// See [`NodeMessage::Ready`].
+    Ready {
+        is_pending: bool,
+    },
     Drained,
     Warning(String),
     History(History<Arc<Settings>>),
@@ -320,7 +323,7 @@ impl Session {
                 address,
                 is_restricted,
             },
-            NodeMessage::Registered => Event::Registered,
+            NodeMessage::Ready { is_pending } => Event::Ready { is_pending },
             NodeMessage::Drained if self.is_draining => {
                 self.is_draining = false;
                 Event::Drained

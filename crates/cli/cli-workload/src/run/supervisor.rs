@@ -435,7 +435,7 @@ impl<'a> Supervisor<'a> {
                     match event {
                         Event::Drained => return Ok(Wake::Drained),
                         // The service manager must not take a refused command for ready.
-                        Event::Registered if self.exposure.refusal().is_some() => {}
+                        Event::Ready { .. } if self.exposure.refusal().is_some() => {}
                         event => self.progress.report(event),
                     }
                 }

@@ -54,7 +54,7 @@ pub(super) fn quorum(facts: &Facts) -> Check {
             _ => (Code::QuotaLow, Outcome::Warning),
         };
         if code == Code::StoreFull {
-            message += ", so it refuses new keys; config can still change";
+            message += ", so it refuses new keys; config and registrations can still change";
         }
         check.add(
             code,

@@ -166,13 +166,13 @@ impl Hosting<'_> {
                 port.report_exposure().await;
             }
             let status = self.update(hosted, ports);
+            let is_pending = hosted
+                .iter()
+                .all(|it| it.state() != InstanceState::Registered);
             let condition = Condition {
                 instance: hosted.as_ref().map(|it| it.instance.id()),
                 is_healthy: hosted.iter().any(|it| it.instance.passes_probe()),
-                is_registered: status.is_ok()
-                    && hosted
-                        .iter()
-                        .any(|it| it.state() == InstanceState::Registered),
+                is_registered: status.is_ok() && !is_pending,
             };
             self.report(condition, &mut reported).await;
             let is_complete = status.is_ok() && ports.iter().all(|it| it.socket().is_ok());
@@ -182,12 +182,13 @@ impl Hosting<'_> {
             for warning in source.set(&self.problems(ports, hosted.as_ref(), is_slow)) {
                 self.peer.warn(warning);
             }
-            if (status.is_ok() || is_slow) && sent.as_ref() != Some(&status) {
-                sent = Some(status.clone());
-                let message = match status {
-                    Ok(()) => NodeMessage::Registered,
-                    Err(reason) => NodeMessage::Waiting { reason },
-                };
+            let is_due = status.is_ok() || is_slow;
+            let message = match status {
+                Ok(()) => NodeMessage::Ready { is_pending },
+                Err(reason) => NodeMessage::Waiting { reason },
+            };
+            if is_due && sent.as_ref() != Some(&message) {
+                sent = Some(message.clone());
                 self.peer.send(message).await;
             }
             let interval = waited.map_or(MAX_CHECK_INTERVAL, |waited| waited / 10);

@@ -363,7 +363,7 @@ impl Driver {
                     egress.clone_from(latest);
                 }
             }
-            NodeMessage::Waiting { .. } | NodeMessage::Registered => {
+            NodeMessage::Waiting { .. } | NodeMessage::Ready { .. } => {
                 self.status = Some(sent.clone())
             }
             // The holder continues the first one.

@@ -200,7 +200,7 @@ mod tests {
             let egress = Some(Vec::new());
             for sent in [
                 attached(None),
-                NodeMessage::Registered,
+                NodeMessage::Ready { is_pending: false },
                 NodeMessage::Egress { egress },
             ] {
                 peer.send(sent.clone()).await;
@@ -209,7 +209,7 @@ mod tests {
             drop(first);
             // More than the queue holds, so the session runs without a holder.
             for _ in 0..1000 {
-                peer.send(NodeMessage::Registered).await;
+                peer.send(NodeMessage::Ready { is_pending: false }).await;
             }
             let reclaimed = stored(&table, 1);
             assert!(stored(&table, 2).is_empty());
@@ -223,7 +223,10 @@ mod tests {
                 .unwrap()
                 .try_send(next)
                 .unwrap();
-            for expected in [attached(Some(Vec::new())), NodeMessage::Registered] {
+            for expected in [
+                attached(Some(Vec::new())),
+                NodeMessage::Ready { is_pending: false },
+            ] {
                 assert_eq!(second.receive::<NodeMessage>().await.unwrap(), expected);
             }
             second.send(&RunMessage::Close).unwrap();

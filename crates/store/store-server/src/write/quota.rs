@@ -5,14 +5,20 @@
 //! free, so there is no alarm to disarm. The store can exceed the quota by the writes that are in
 //! flight together.
 //!
-//! Config and users can grow in a full store, so that applications cannot freeze the mesh. The key
-//! history causes no refusal, because `key_retention` shrinks it.
+//! Config, users, registrations and their leases have reserves in a full store, so that applications
+//! can stop neither a config change nor a deploy. The key history causes no refusal, because
+//! `key_retention` shrinks it.
 
-use model::{CONFIG_PREFIX, MODULE_PREFIX};
+use std::time::Duration;
+
+use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, MODULE_PREFIX};
+use parking_lot::Mutex;
+use rpc::greedy::{self, Resource};
 use store_api::errors;
 use store_api::verdict::Proposed;
-use store_mvcc::{Caller, Command, Image, KeyRange};
+use store_mvcc::{Access, Caller, Command, Image, KeyRange, Permission};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::alarms;
@@ -27,21 +33,75 @@ const SERVICES_PERCENT_MAX: u64 = 75;
 /// In a full store, config and users can grow to this much of the quota.
 const CONFIG_PERCENT_MAX: u64 = 25;
 
+/// In a full store, registrations can grow to this much of the quota.
+const REGISTRATIONS_PERCENT_MAX: u64 = 10;
+
+/// In a full store, this many new leases for each [`LeaseId`] may be waiting for their first key.
+const EMPTY_LEASES_MAX: usize = 256;
+
+/// An admitted lease that does not exist after this long has been refused, or has ended.
+const GRANT_TIME: Duration = Duration::from_secs(2);
+
+/// Which side chooses the id of a lease. Nodes and `skein register` choose their own, and etcd's
+/// clients rarely do. Each has a reserve, so an application that leaks leases blocks no deploy even
+/// if it may write registrations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LeaseId {
+    ByClient,
+    ByServer,
+}
+
+impl LeaseId {
+    /// `command` must not have been stamped yet.
+    pub(crate) fn of(command: &Command) -> Self {
+        match command {
+            Command::Grant(op) if op.id != 0 => Self::ByClient,
+            _ => Self::ByServer,
+        }
+    }
+}
+
+/// A lease that this leader has admitted to a full store.
+#[derive(Debug)]
+struct EmptyLease {
+    id: i64,
+    chosen: LeaseId,
+    admitted: Instant,
+}
+
 /// The size without any history.
 pub(crate) fn current_bytes(image: &Image) -> u64 {
     image.resident_bytes() - image.history_bytes() - image.key_history_bytes()
 }
 
+/// Reports the caller to `doctor` if `status` is a refusal for space. Call it on the server that has
+/// received the call, which knows the client's address.
+pub(crate) fn record_refusal(caller: &Caller, status: &Status) {
+    if status.message().starts_with(errors::no_space().message()) {
+        let user = match caller {
+            Caller::User { name, .. } => Some(name.as_str()),
+            Caller::Anonymous | Caller::Internal => None,
+        };
+        let address = rpc::client_address().map(|it| it.ip());
+        greedy::record(Resource::Quota, user, address);
+    }
+}
+
 /// A limit on the bytes of live key-values and history together.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct Quota {
     bytes: u64,
     images: watch::Receiver<Image>,
+    empty_leases: Mutex<Vec<EmptyLease>>,
 }
 
 impl Quota {
     pub(crate) fn new(bytes: u64, images: watch::Receiver<Image>) -> Self {
-        Self { bytes, images }
+        Self {
+            bytes,
+            images,
+            empty_leases: Mutex::default(),
+        }
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -72,6 +132,45 @@ impl Quota {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Like [`Self::check`] for a command that needs no admission, and may grant a lease. Nothing
+    /// states what a lease is for, so any caller that may write a registration can use the reserve.
+    ///
+    /// # Errors
+    /// etcd's "database space exceeded".
+    pub(crate) fn check_direct(
+        &self,
+        caller: &Caller,
+        command: &Command,
+        chosen: LeaseId,
+    ) -> Result<(), Status> {
+        self.check(command).or_else(|refusal| match command {
+            Command::Grant(op) if self.reserve_lease(caller, op.id, chosen) => Ok(()),
+            _ => Err(refusal),
+        })
+    }
+
+    fn reserve_lease(&self, caller: &Caller, id: i64, chosen: LeaseId) -> bool {
+        let image = self.images.borrow().clone();
+        if !may_register(&image, caller) {
+            return false;
+        }
+        let mut leases = self.empty_leases.lock();
+        leases.retain(|it| match image.lease(it.id) {
+            Some(_) => image.lease_keys(it.id).next().is_none(),
+            None => it.admitted.elapsed() < GRANT_TIME,
+        });
+        let has_space = leases.iter().filter(|it| it.chosen == chosen).count() < EMPTY_LEASES_MAX;
+        if has_space {
+            let admitted = Instant::now();
+            leases.push(EmptyLease {
+                id,
+                chosen,
+                admitted,
+            });
+        }
+        has_space
     }
 
     /// Checks the lower limit for services. It refuses even a put that does not grow the store,
@@ -105,26 +204,49 @@ impl Quota {
     }
 
     fn fits_reserve(&self, image: &Image, command: &Command) -> bool {
-        let prefixes = [CONFIG_PREFIX, MODULE_PREFIX];
-        let is_config = |key: &[u8]| prefixes.iter().any(|it| key.starts_with(it.as_bytes()));
-        let bytes_below = |prefix| {
-            image
-                .live(&KeyRange::prefix(prefix))
-                .map(|kv| kv.resident_bytes())
-                .sum::<u64>()
+        let fits = |prefixes: &[&'static str], other_bytes: u64, percent: u64| {
+            let is_inside = |key: &[u8]| prefixes.iter().any(|it| key.starts_with(it.as_bytes()));
+            let bytes_below = |prefix: &&'static str| {
+                image
+                    .live(&KeyRange::prefix(*prefix))
+                    .map(|kv| kv.resident_bytes())
+                    .sum::<u64>()
+            };
+            !command.any_put(|put| !is_inside(&put.key))
+                && prefixes.iter().map(bytes_below).sum::<u64>() + other_bytes
+                    < self.bytes / 100 * percent
         };
-        matches!(
-            command,
-            Command::Put(_) | Command::Txn(_) | Command::Auth(_)
-        ) && !command.any_put(|put| !is_config(&put.key))
-            && prefixes.into_iter().map(bytes_below).sum::<u64>() + image.auth().resident_bytes()
-                < self.bytes / 100 * CONFIG_PERCENT_MAX
+        let fits_config = || {
+            let users = image.auth().resident_bytes();
+            fits(&[CONFIG_PREFIX, MODULE_PREFIX], users, CONFIG_PERCENT_MAX)
+        };
+        match command {
+            Command::Auth(_) => fits_config(),
+            Command::Put(_) | Command::Txn(_) => {
+                fits_config() || fits(&[ENDPOINT_PREFIX], 0, REGISTRATIONS_PERCENT_MAX)
+            }
+            _ => false,
+        }
     }
+}
+
+/// Whether `caller` may write any key below [`ENDPOINT_PREFIX`].
+fn may_register(image: &Image, caller: &Caller) -> bool {
+    let auth = image.auth();
+    let user = match caller {
+        Caller::User { name, .. } => auth.user(name),
+        Caller::Anonymous | Caller::Internal => None,
+    };
+    let covers = |it: &Permission| {
+        it.access != Access::Read && it.range.intersects_prefix(ENDPOINT_PREFIX.as_bytes())
+    };
+    let mut roles = (user.iter().flat_map(|it| &it.roles)).filter_map(|name| auth.role(name));
+    auth.check_root(caller).is_ok() || roles.any(|role| role.permissions().iter().any(covers))
 }
 
 #[cfg(test)]
 mod tests {
-    use store_mvcc::{DeleteOp, KeyRange, Machine, Proposal, PutOp};
+    use store_mvcc::{DeleteOp, GrantOp, KeyRange, Machine, Proposal, PutOp};
 
     use super::*;
 
@@ -158,5 +280,73 @@ mod tests {
         run(&Command::Compact { revision: 5 }).unwrap();
         assert!(!quota.is_full());
         run(&put("c", 1)).unwrap();
+    }
+
+    /// A store that one application's key fills.
+    struct FullStore {
+        machine: Machine,
+        images: watch::Sender<Image>,
+        quota: Quota,
+    }
+
+    impl FullStore {
+        fn new() -> Self {
+            let mut machine = Machine::new();
+            let filling = PutOp::new("app", vec![0; 1_000_000]);
+            machine.apply(&Proposal::new(Command::Put(filling)));
+            let images = watch::Sender::new(machine.image());
+            let quota = Quota::new(1_000_000, images.subscribe());
+            Self {
+                machine,
+                images,
+                quota,
+            }
+        }
+
+        fn accepts(&mut self, command: Command, chosen: LeaseId) -> bool {
+            let checked = (self.quota).check_direct(&Caller::Anonymous, &command, chosen);
+            if checked.is_ok() {
+                let mut proposal = Proposal::new(command);
+                proposal.config_guard = Some(self.machine.image().config_revision());
+                self.machine.apply(&proposal).result.unwrap();
+                self.images.send_replace(self.machine.image());
+            }
+            checked.is_ok()
+        }
+
+        fn grants(&mut self, id: i64, chosen: LeaseId) -> bool {
+            let (ttl, age_ms) = (10, 0);
+            self.accepts(Command::Grant(GrantOp { id, ttl, age_ms }), chosen)
+        }
+
+        fn puts(&mut self, key: String, bytes: usize, lease: i64) -> bool {
+            let put = PutOp::new(key, vec![0; bytes]);
+            self.accepts(Command::Put(PutOp { lease, ..put }), LeaseId::ByServer)
+        }
+    }
+
+    #[test]
+    fn registrations_and_config_cannot_take_each_others_reserve() {
+        for [(first, count), (second, _)] in [
+            [(ENDPOINT_PREFIX, 10), (CONFIG_PREFIX, 25)],
+            [(CONFIG_PREFIX, 25), (ENDPOINT_PREFIX, 10)],
+        ] {
+            let mut store = FullStore::new();
+            let accepted = (0..99).filter(|n| store.puts(format!("{first}{n}"), 10_000, 0));
+            assert_eq!(accepted.count(), count);
+            assert!(store.puts(format!("{second}a"), 1, 0));
+            assert!(!store.puts("other".to_owned(), 1, 0));
+        }
+    }
+
+    #[test]
+    fn only_leases_without_a_key_use_up_their_reserve() {
+        let mut store = FullStore::new();
+        let leaked = (1..999).filter(|id| store.grants(*id, LeaseId::ByServer));
+        assert_eq!(leaked.count(), EMPTY_LEASES_MAX);
+        for id in 1_000..1_300 {
+            assert!(store.grants(id, LeaseId::ByClient));
+            assert!(store.puts(format!("{ENDPOINT_PREFIX}{id}"), 1, id));
+        }
     }
 }

@@ -4,16 +4,18 @@ use std::time::Duration;
 
 use model::KEY_POLICY_PREFIX;
 use serde_json::json;
+use store_api::authpb::permission::Type;
 use store_api::errors;
+use store_api::etcdserverpb::lease_client::LeaseClient;
 use store_api::etcdserverpb::request_op::Request as Op;
-use store_api::etcdserverpb::{RequestOp, TxnRequest};
+use store_api::etcdserverpb::{LeaseGrantRequest, RequestOp, TxnRequest};
 use store_api::keyspb::plan_restore_request::Target;
 use store_server::Limits;
 use store_sim::until;
 use tonic::Code;
 
 use super::session::{Session, assert_fails};
-use crate::auth::{assert_same, enable_auth, with_token};
+use crate::auth::{allow, assert_same, enable_auth, grant, with_token};
 use crate::harness::{Mesh, put};
 
 const QUOTA: u64 = 400_000;
@@ -243,5 +245,29 @@ fn config_and_users_can_grow_while_applications_fill_the_quota() {
             }
         }
         assert!((4..=5).contains(&accepted), "{accepted}");
+    });
+}
+
+#[test]
+fn a_full_store_grants_leases_only_to_users_that_may_register_endpoints() {
+    store_sim::test(async {
+        let mesh = small_mesh().await;
+        let node = mesh.node(mesh.follower().await);
+        let large = put("shop/large", &"v".repeat(400_000));
+        node.kv().put(large).await.unwrap();
+        let (root, ann) = enable_auth(node).await;
+        let lease = async || {
+            let request = with_token(&ann, LeaseGrantRequest { id: 0, ttl: 60 });
+            LeaseClient::new(node.channel()).lease_grant(request).await
+        };
+        for (kind, prefix) in [
+            (Type::Read, "/skein/endpoints/"),
+            (Type::Write, "/skein/endpoints/shop/"),
+        ] {
+            assert_same(&lease().await.unwrap_err(), &errors::no_space());
+            allow(node, &root, kind, prefix).await.unwrap();
+            grant(node, &root, "ann", prefix).await.unwrap();
+        }
+        lease().await.unwrap();
     });
 }
