@@ -13,6 +13,9 @@ use crate::view::Outcome;
 /// The most clients that a message names, and the most addresses of each.
 const NAMED_MAX: usize = 3;
 
+/// Fewer failed logins on one server are a person who has mistyped a password.
+const FAILED_LOGINS_MIN: u64 = 20;
+
 /// The problem for one resource. Its subject is a label of a metric, so only its message names
 /// the clients.
 struct Rule {
@@ -71,6 +74,9 @@ pub(super) fn check(facts: &Facts) -> Check {
         for node in facts.live_nodes().filter(|it| it.role != NodeRole::Agent) {
             let reported = node.symptoms.iter().flat_map(|it| &it.greedy_clients);
             for greedy in reported.filter(|it| it.resource == rule.resource) {
+                if rule.resource == SharedResource::Logins && greedy.refusals < FAILED_LOGINS_MIN {
+                    continue;
+                }
                 let client = match (&greedy.user, greedy.addresses.first()) {
                     (Some(user), _) => Client::User(user),
                     (None, Some(address)) => Client::Address(*address),
@@ -133,13 +139,13 @@ mod tests {
         report(
             &mut facts,
             0,
-            r#"{"resource": "logins", "addresses": ["10.0.0.9"], "refusals": 3},
-               {"resource": "logins", "user": "a\n\u001b", "addresses": ["10.0.0.1"], "refusals": 2}"#,
+            r#"{"resource": "logins", "addresses": ["10.0.0.9"], "refusals": 30},
+               {"resource": "logins", "user": "a\n\u001b", "addresses": ["10.0.0.1"], "refusals": 20}"#,
         );
         report(
             &mut facts,
             1,
-            r#"{"resource": "logins", "user": "a\n\u001b", "addresses": ["::1"], "refusals": 2}"#,
+            r#"{"resource": "logins", "user": "a\n\u001b", "addresses": ["::1"], "refusals": 20}"#,
         );
         let problems = examine(&facts).problems;
         let [problem] = &problems[..] else {
@@ -152,6 +158,14 @@ mod tests {
         assert_eq!(problem.nodes, ["n1", "n2"]);
         let clients = r": user `a\n\u{1b}` (10.0.0.1, ::1), the client at 10.0.0.9";
         assert!(problem.message.ends_with(clients), "{}", problem.message);
+    }
+
+    #[test]
+    fn a_few_wrong_passwords_are_no_problem() {
+        let mut facts = healthy();
+        let client = r#"{"resource": "logins", "user": "ann", "refusals": 19}"#;
+        report(&mut facts, 0, client);
+        assert_eq!(examine(&facts).problems, []);
     }
 
     #[test]

@@ -191,7 +191,9 @@ impl Authorizer {
             (auth.is_enabled(), hash, auth.revision())
         };
         let verify = async |hash, revision| {
-            let matches = passwords.verify_for_connection(password, hash).await?;
+            let matches = passwords
+                .verify_for_connection(name, password, hash)
+                .await?;
             let name = name.clone();
             Ok::<_, Status>(matches.then_some(Caller::User { name, revision }))
         };

@@ -1,29 +1,34 @@
 //! Hashes and verifies passwords with bcrypt, on the node that receives them.
 //!
-//! Hashing is slow by design, so it runs off the runtime with limited concurrency and a bounded
-//! queue. A brute-force attack therefore slows only other logins. Passwords never reach the Raft
-//! log.
+//! Hashing is slow by design, so it runs off the runtime with limited concurrency and a fair,
+//! bounded queue. A brute-force attack therefore slows mainly its own logins. Passwords never reach
+//! the Raft log.
+
+mod queue;
 
 use std::collections::HashSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bcrypt::BcryptError;
 use parking_lot::Mutex;
+use rpc::greedy::{self, Resource};
 use sha2::{Digest, Sha256};
 use store_api::errors;
 use store_api::verdict::Proposed;
 use store_mvcc::PasswordHash;
-use tokio::sync::Semaphore;
 use tonic::Status;
+
+use self::queue::{Full, Queue};
 
 /// The bcrypt cost, as in etcd: about 50 ms per hash.
 const COST: u32 = 10;
 /// bcrypt ignores the rest of a longer password.
 const PASSWORD_BYTES_MAX: usize = 72;
 const CONCURRENT_HASHES_MAX: usize = 2;
-/// Hashes that may be queued or running. Further requests get "too many requests".
+/// Hashes that may be queued. Beyond that, the client with the most gets "too many requests".
 const PENDING_HASHES_MAX: usize = 4_096;
-/// Correct passwords that are remembered. At the limit, all are forgotten.
+/// Correct passwords that are remembered, and as many wrong ones. At the limit, all are forgotten.
 const VERIFIED_MAX: usize = 16_384;
 /// Verified for an unknown user, so that timing does not reveal which users exist. Its salt and
 /// hash are all zeros.
@@ -68,17 +73,41 @@ fn salted_hash(password: &str) -> Result<PasswordHash, BcryptError> {
 /// The bounded pool for bcrypt work. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct Passwords {
-    pending: Arc<Semaphore>,
-    running: Arc<Semaphore>,
-    /// Digests of a hash and the password that matched it, so that a repeated login is quick.
-    verified: Arc<Mutex<HashSet<[u8; 32]>>>,
+    queue: Queue,
+    verified: Arc<Mutex<Verified>>,
+}
+
+/// Digests of the logins that were checked, so that a repeated one is quick. Clients with an old
+/// password repeat it for hours. The sets are separate, so that guesses displace no correct login.
+#[derive(Debug, Default)]
+struct Verified {
+    right: HashSet<[u8; 32]>,
+    wrong: HashSet<[u8; 32]>,
+}
+
+impl Verified {
+    fn get(&self, login: &[u8; 32]) -> Option<bool> {
+        let is_right = self.right.contains(login);
+        (is_right || self.wrong.contains(login)).then_some(is_right)
+    }
+
+    fn insert(&mut self, login: [u8; 32], is_right: bool) {
+        let set = if is_right {
+            &mut self.right
+        } else {
+            &mut self.wrong
+        };
+        if set.len() >= VERIFIED_MAX {
+            set.clear();
+        }
+        set.insert(login);
+    }
 }
 
 impl Default for Passwords {
     fn default() -> Self {
         Self {
-            pending: Arc::new(Semaphore::new(PENDING_HASHES_MAX)),
-            running: Arc::new(Semaphore::new(CONCURRENT_HASHES_MAX)),
+            queue: Queue::new(CONCURRENT_HASHES_MAX, PENDING_HASHES_MAX),
             verified: Arc::default(),
         }
     }
@@ -94,84 +123,98 @@ impl Passwords {
             Proposed::No.mark(Status::invalid_argument(format!("skein: {error}")))
         };
         check_length(&password).map_err(refuse)?;
-        let hashed = self.run_blocking(move || salted_hash(&password));
+        // No user has the empty name.
+        let hashed = self.run_blocking("", move || salted_hash(&password));
         hashed.await?.map_err(|error| failed(&error))
     }
 
-    /// Whether `password` matches `hash`. Without a hash, no password matches.
+    /// Whether `password` matches the `hash` of `user`. Without a hash, no password matches. The
+    /// queue is long, so the future keeps no name of any size.
     ///
     /// # Errors
     /// The queue is full.
-    pub(crate) async fn verify(
+    pub(crate) fn verify(
         &self,
+        user: &str,
         password: String,
         hash: Option<String>,
-    ) -> Result<bool, Status> {
-        if password.len() > PASSWORD_BYTES_MAX {
-            return Ok(false);
-        }
-        let known = hash.is_some();
+    ) -> impl Future<Output = Result<bool, Status>> + use<> {
+        // An unknown name may be a password that was typed into the wrong field.
+        let known_user = hash.is_some().then(|| user.to_owned());
         let hash = hash.unwrap_or_else(|| DUMMY_HASH.to_owned());
-        let digest = digest(&hash, &password);
-        let verified = Arc::clone(&self.verified);
-        // The look-up waits in the queue too. Otherwise a caller could test a guess for free, by
-        // cancelling any call that gets no quick response.
-        let verify = move || {
-            if verified.lock().contains(&digest) {
-                return Ok(true);
-            }
-            let matches = bcrypt::verify(password, &hash)?;
-            if matches {
-                let mut verified = verified.lock();
-                if verified.len() >= VERIFIED_MAX {
-                    verified.clear();
-                }
-                verified.insert(digest);
+        let check = (password.len() <= PASSWORD_BYTES_MAX).then(|| {
+            let (login, verified) = (digest(user, &hash, &password), Arc::clone(&self.verified));
+            // The look-up waits in the queue too. Otherwise a caller could test a guess for free,
+            // by cancelling any call that gets no quick response.
+            self.run_blocking(user, move || {
+                let remembered = verified.lock().get(&login);
+                remembered.unwrap_or_else(|| {
+                    // A malformed hash matches nothing.
+                    let matches = bcrypt::verify(password, &hash).unwrap_or(false);
+                    verified.lock().insert(login, matches);
+                    matches
+                })
+            })
+        });
+        async move {
+            let matches = match check {
+                Some(check) => check.await? && known_user.is_some(),
+                None => false,
+            };
+            if !matches {
+                greedy::record(Resource::Logins, known_user.as_deref(), client_ip());
             }
             Ok(matches)
-        };
-        let matches = self.run_blocking(verify).await?;
-        // A malformed hash matches nothing.
-        Ok(matches.unwrap_or(false) && known)
+        }
     }
 
     /// Like [`Self::verify`], but a connection that repeats its last correct password skips the
     /// queue, which thousands of clients would fill after one change of their keys.
     pub(crate) async fn verify_for_connection(
         &self,
+        user: &str,
         password: &str,
         hash: Option<String>,
     ) -> Result<bool, Status> {
-        let login = hash.as_ref().map(|hash| digest(hash, password));
+        let login = hash.as_ref().map(|hash| digest(user, hash, password));
         // Any other password clears it, so that clients behind one proxy cannot guess for free.
         let is_repeated = rpc::replace_client_login(None) == login && login.is_some();
-        let matches = is_repeated || self.verify(password.to_owned(), hash).await?;
+        let matches = is_repeated || self.verify(user, password.to_owned(), hash).await?;
         if matches {
             rpc::replace_client_login(login);
         }
         Ok(matches)
     }
 
-    async fn run_blocking<T: Send + 'static>(
+    fn run_blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
         &self,
-        work: impl FnOnce() -> Result<T, BcryptError> + Send + 'static,
-    ) -> Result<Result<T, BcryptError>, Status> {
-        let busy = || Proposed::No.mark(errors::too_many_requests());
-        let _slot = self.pending.try_acquire().map_err(|_| busy())?;
-        // Released when the work finishes, even if the caller was dropped.
-        let permit = self.running.clone().acquire_owned();
-        let permit = permit.await.map_err(|_| busy())?;
-        let done = host::spawn_blocking(move || {
-            let done = work();
-            drop(permit);
-            done
-        });
-        done.await.map_err(|error| failed(&error))
+        user: &str,
+        work: F,
+    ) -> impl Future<Output = Result<T, Status>> + use<T, F> {
+        let turn = self.queue.join(self.queue.client(user, client_ip()));
+        async move {
+            let busy = |Full| Proposed::No.mark(errors::too_many_requests());
+            let permit = turn.await.map_err(busy)?;
+            // The permit is released when the work finishes, even if the caller was dropped.
+            let done = host::spawn_blocking(move || {
+                let done = work();
+                drop(permit);
+                done
+            });
+            done.await.map_err(|error| failed(&error))
+        }
     }
 }
 
-fn digest(hash: &str, password: &str) -> [u8; 32] {
-    Sha256::digest([hash, "\0", password].concat()).into()
+fn client_ip() -> Option<IpAddr> {
+    rpc::client_address().map(|it| it.ip())
+}
+
+/// The name counts because unknown users share a hash, and a quick refusal would reveal them.
+fn digest(user: &str, hash: &str, password: &str) -> [u8; 32] {
+    let parts = Sha256::new().chain_update(Sha256::digest(user));
+    let parts = parts.chain_update([hash, "\0", password].concat());
+    parts.finalize().into()
 }
 
 fn failed(error: &dyn std::fmt::Display) -> Status {
@@ -192,7 +235,10 @@ mod tests {
         assert_ne!(hash, passwords.hash(right.clone()).await.unwrap(), "salted");
         let verify = async |password: &str, hash: Option<&PasswordHash>| {
             let hash = hash.map(|hash| hash.0.clone());
-            passwords.verify(password.to_owned(), hash).await.unwrap()
+            passwords
+                .verify("ann", password.to_owned(), hash)
+                .await
+                .unwrap()
         };
         assert!(verify(&right, Some(&hash)).await);
         for wrong in ["", "correct hors", "correct horsf", &"x".repeat(100)] {
@@ -209,8 +255,13 @@ mod tests {
         let longest = "x".repeat(PASSWORD_BYTES_MAX);
         let hash = passwords.hash(longest.clone()).await.unwrap();
         let other = format!("{}y", &longest[1..]);
-        assert!(!passwords.verify(other, Some(hash.0.clone())).await.unwrap());
-        let right = passwords.verify(longest.clone(), Some(hash.0)).await;
+        assert!(
+            !passwords
+                .verify("ann", other, Some(hash.0.clone()))
+                .await
+                .unwrap()
+        );
+        let right = passwords.verify("ann", longest.clone(), Some(hash.0)).await;
         assert!(right.unwrap());
         for bad in [longest + "x", String::new()] {
             let refused = passwords.hash(bad).await.unwrap_err();
@@ -218,32 +269,48 @@ mod tests {
         }
     }
 
+    /// Waits for, or takes, `count` permits.
+    fn occupy(passwords: &Passwords, count: usize) -> Vec<impl Sized + use<>> {
+        let client = passwords.queue.client("ann", None);
+        (0..count).map(|_| passwords.queue.join(client)).collect()
+    }
+
     #[tokio::test]
-    async fn rejects_requests_when_the_queue_is_full() {
+    async fn a_full_queue_rejects_only_the_user_that_has_filled_it() {
         let passwords = Passwords::default();
-        let held = passwords
-            .pending
-            .acquire_many(PENDING_HASHES_MAX as u32)
-            .await
-            .unwrap();
-        let refused = passwords.verify("x".to_owned(), None).await.unwrap_err();
+        let held = occupy(&passwords, CONCURRENT_HASHES_MAX + PENDING_HASHES_MAX);
+        let login = |user| passwords.verify(user, "x".to_owned(), None);
+        let refused = login("ann").await.unwrap_err();
         assert_eq!(refused.message(), errors::too_many_requests().message());
+        let other = login("bob");
         drop(held);
-        assert!(!passwords.verify("x".to_owned(), None).await.unwrap());
+        assert!(!other.await.unwrap());
+        assert!(!login("ann").await.unwrap());
     }
 
     #[tokio::test]
     async fn a_burst_of_logins_succeeds_and_none_overtakes_the_queue() {
         let passwords = Passwords::default();
         let hash = passwords.hash("right".to_owned()).await.unwrap();
-        let login = || passwords.verify("right".to_owned(), Some(hash.0.clone()));
+        let login = || passwords.verify("ann", "right".to_owned(), Some(hash.0.clone()));
         let results = futures_util::future::join_all((0..1_000).map(|_| login())).await;
         assert!(results.into_iter().all(Result::unwrap));
-        assert_eq!(passwords.verified.lock().len(), 1);
-        let _busy = passwords
-            .running
-            .acquire_many(CONCURRENT_HASHES_MAX as u32)
-            .await;
+        assert_eq!(passwords.verified.lock().right.len(), 1);
+        let _busy = occupy(&passwords, CONCURRENT_HASHES_MAX);
         assert!(futures_util::FutureExt::now_or_never(login()).is_none());
+    }
+
+    #[tokio::test]
+    async fn a_wrong_password_is_remembered_for_one_user_until_it_becomes_right() {
+        let passwords = Passwords::default();
+        let verify = async |user, hash| passwords.verify(user, "old".to_owned(), hash).await;
+        for user in ["unknown", "unknown", "also unknown"] {
+            assert!(!verify(user, None).await.unwrap());
+        }
+        assert_eq!(passwords.verified.lock().wrong.len(), 2);
+        for (password, expected) in [("new", false), ("old", true)] {
+            let hash = passwords.hash(password.to_owned()).await.unwrap();
+            assert_eq!(verify("ann", Some(hash.0)).await.unwrap(), expected);
+        }
     }
 }

@@ -153,8 +153,10 @@ impl Auth for AuthService {
         let hash = auth.user(&name).and_then(|user| user.password_hash.clone());
         // The queue is long, so a waiting login keeps neither an image nor a name of any size.
         drop(image);
-        let name = if hash.is_some() { name } else { String::new() };
-        if !self.passwords.verify(password, hash).await? {
+        let is_known = hash.is_some();
+        let matches = self.passwords.verify(&name, password, hash);
+        let name = Some(name).filter(|_| is_known).unwrap_or_default();
+        if !matches.await? {
             return Err(errors::auth_failed());
         }
         // The token carries the auth revision at which the password was checked, so a password
