@@ -24,6 +24,16 @@ use crate::limits::KEEP_ALIVES_MAX;
 /// The longest TTL of a short lease, in seconds.
 const SHORT_TTL_MAX: i64 = 60;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// The time that a long lease needs for a provisional renewal, with a margin for ticks in flight and
+/// for a follower's lag.
+const LONG_LEFT_MS_MIN: u64 = 5_000;
+
+/// Whether a keep-alive for `ids` may have to wait for the log.
+pub(crate) fn needs_log(image: &Image, ids: &[i64]) -> bool {
+    let clock_ms = image.meta().lease_clock_ms;
+    let mut leases = ids.iter().filter_map(|id| image.lease(*id));
+    leases.any(|it| it.ttl > SHORT_TTL_MAX && it.remaining_ms(clock_ms) < LONG_LEFT_MS_MIN)
+}
 
 #[derive(Debug, Default)]
 pub(super) struct ProvisionalRenewals {

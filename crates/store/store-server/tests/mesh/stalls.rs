@@ -97,6 +97,32 @@ fn keep_alives_do_not_wait_for_stalled_disks() {
     });
 }
 
+#[test]
+fn a_long_lease_that_has_nearly_run_out_delays_only_its_own_keep_alive() {
+    store_sim::test(async {
+        let mesh = Mesh::form(3).await;
+        let leader = mesh.node(mesh.leader().await);
+        let node = mesh.node(mesh.follower().await);
+        grant(node, LONG, LONG_TTL).await.unwrap();
+        sleep(Duration::from_secs(55)).await;
+        until("the lease has under 2 s left", async || {
+            let image = leader.store.image();
+            let left = image.lease(LONG)?.remaining_ms(image.meta().lease_clock_ms);
+            (left < 2_000).then_some(())
+        })
+        .await;
+        grant(node, SHORT, 2).await.unwrap();
+        let mut short = renew(node, SHORT).await;
+        set_stalled(&mesh, true);
+        let stall = async {
+            keep_renewing(node, &mut short, Duration::from_secs(4)).await;
+            set_stalled(&mesh, false);
+        };
+        let (long, ()) = tokio::join!(renew(node, LONG), stall);
+        assert_eq!(long.ttl, LONG_TTL);
+    });
+}
+
 /// Renews two leases during a stall. Then `victims` nodes lose power, starting with the leader.
 async fn lose_power_after_a_renewal(victims: usize) {
     let mut mesh = Mesh::form(3).await;

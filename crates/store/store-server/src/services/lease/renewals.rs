@@ -3,6 +3,9 @@
 //! While one proposal is in flight, and for an interval after it, new keep-alives collect in the
 //! next round. Thousands per second thus need only a few proposals. A lease that is about to expire
 //! shortens the interval.
+//!
+//! A long lease that has nearly run out cannot be renewed [provisionally](crate::lease::provisional),
+//! so its round waits for the disks. Such leases have rounds of their own, and delay no others.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,6 +21,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
+use crate::lease::provisional::needs_log;
 use crate::limits::{
     KEEP_ALIVE_INTERVAL_MAX, KEEP_ALIVE_INTERVAL_MIN, KEEP_ALIVE_TTL_DIVISOR, KEEP_ALIVES_MAX,
     Limits,
@@ -34,10 +38,12 @@ const EXPIRING_MS: u64 = 1_500;
 /// Renews leases in batched rounds. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Renewals {
-    inner: Arc<Inner>,
+    ordinary: Arc<Rounds>,
+    overdue: Arc<Rounds>,
 }
 
-struct Inner {
+/// One sequence of rounds.
+struct Rounds {
     writer: Writer,
     limits: Limits,
     /// Keeps callers in order while the pending round is full.
@@ -91,14 +97,18 @@ impl Renewal {
 
 impl Renewals {
     pub(crate) fn new(writer: Writer, limits: Limits) -> Self {
-        Self {
-            inner: Arc::new(Inner {
-                writer,
-                limits,
+        let rounds = || {
+            Arc::new(Rounds {
+                writer: writer.clone(),
+                limits: limits.clone(),
                 join_order: tokio::sync::Mutex::default(),
                 next: Mutex::default(),
                 last_round: tokio::sync::Mutex::default(),
-            }),
+            })
+        };
+        Self {
+            ordinary: rounds(),
+            overdue: rounds(),
         }
     }
 
@@ -109,10 +119,15 @@ impl Renewals {
     /// # Errors
     /// `Unavailable` if there is no leader.
     pub(crate) async fn keep_alive(&self, ids: &[i64]) -> Result<Renewal, Status> {
+        let rounds = if needs_log(&self.ordinary.writer.local_image(), ids) {
+            &self.overdue
+        } else {
+            &self.ordinary
+        };
         let (round, range) = {
-            let _first = self.inner.join_order.lock().await;
+            let _first = rounds.join_order.lock().await;
             loop {
-                match self.join(ids) {
+                match rounds.join(ids) {
                     Ok(joined) => break joined,
                     // The full round reports its result to its own callers.
                     Err(full) => drop(full.await),
@@ -127,31 +142,6 @@ impl Renewals {
             ));
         }
         Ok(Renewal { round, range })
-    }
-
-    /// Adds the leases to the pending round. If it is full, returns that round as the error.
-    fn join(&self, ids: &[i64]) -> Result<(Round, Range<usize>), Round> {
-        let is_urgent = any_expiring(&self.inner.writer.local_image(), ids);
-        let mut next = self.inner.next.lock();
-        let pending_round = next.get_or_insert_with(|| {
-            // A separate task: a stream whose client does not read is not polled, and must not
-            // block its own round or later ones.
-            let urgent = Arc::new(Notify::new());
-            let round = tokio::spawn(self.inner.clone().round(urgent.clone()));
-            let round = round.map(|result| {
-                result.unwrap_or_else(|error| Err(Status::internal(format!("skein: {error}"))))
-            });
-            PendingRound {
-                ids: Vec::new(),
-                urgent,
-                round: round.boxed().shared(),
-            }
-        });
-        let round = pending_round.round.clone();
-        match pending_round.add(ids, is_urgent) {
-            Some(range) => Ok((round, range)),
-            None => Err(round),
-        }
     }
 }
 
@@ -171,7 +161,32 @@ impl PendingRound {
     }
 }
 
-impl Inner {
+impl Rounds {
+    /// Adds the leases to the pending round. If it is full, returns that round as the error.
+    fn join(self: &Arc<Self>, ids: &[i64]) -> Result<(Round, Range<usize>), Round> {
+        let is_urgent = any_expiring(&self.writer.local_image(), ids);
+        let mut next = self.next.lock();
+        let pending_round = next.get_or_insert_with(|| {
+            // A separate task: a stream whose client does not read is not polled, and must not
+            // block its own round or later ones.
+            let urgent = Arc::new(Notify::new());
+            let round = tokio::spawn(self.clone().round(urgent.clone()));
+            let round = round.map(|result| {
+                result.unwrap_or_else(|error| Err(Status::internal(format!("skein: {error}"))))
+            });
+            PendingRound {
+                ids: Vec::new(),
+                urgent,
+                round: round.boxed().shared(),
+            }
+        });
+        let round = pending_round.round.clone();
+        match pending_round.add(ids, is_urgent) {
+            Some(range) => Ok((round, range)),
+            None => Err(round),
+        }
+    }
+
     async fn round(self: Arc<Self>, urgent: Arc<Notify>) -> Result<Arc<RoundResult>, Status> {
         let mut last_round = self.last_round.lock().await;
         if let Some(last) = *last_round {
