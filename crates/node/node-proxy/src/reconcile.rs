@@ -176,7 +176,8 @@ impl Reconciler {
             true => update.canaries,
             false => Canaries::Unknown,
         };
-        if update.is_correction {
+        // A node that was down during a revert gets no correction.
+        if update.is_correction || !self.restrictions().admits(mesh_id, revision) {
             self.record_probation(move |it| it.forget_if_replaced(revision, digest))
                 .await;
         }

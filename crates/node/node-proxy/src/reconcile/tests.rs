@@ -248,6 +248,18 @@ async fn a_correction_of_a_quarantined_version_applies_only_if_its_content_diffe
     assert_eq!(fixture.active.borrow().hold, None);
 }
 
+/// The agent has restarted on its fallback, so the servers see nothing to correct.
+#[tokio::test]
+async fn a_reused_number_is_not_quarantined_without_a_correction_either() {
+    let fixture = Fixture::with_fallback();
+    fixture.quarantine(cluster(2, 82)).await;
+    fixture.send(cluster(2, 82)).await;
+    assert_eq!(fixture.serving(), (1, None), "still quarantined");
+    fixture.send(cluster(2, 92)).await;
+    until(|| fixture.serving() == (2, Some(92))).await;
+    assert_eq!(fixture.active.borrow().hold, None);
+}
+
 #[tokio::test]
 async fn a_panic_keeps_the_previous_config_and_is_reported_until_the_next_revision() {
     let fixture = Fixture::start(0);
