@@ -1,6 +1,6 @@
 //! The trust anchor of applications, and their ways to reach the servers.
 
-use crate::harness::{Authority, Login, SecureMesh, real_timeouts, skein, until};
+use crate::harness::{Authority, Login, SecureMesh, real_timeouts, skein, until, until_some};
 
 #[test]
 fn an_application_with_its_own_ca_uses_a_shared_address_and_the_exported_anchor() {
@@ -59,6 +59,23 @@ fn an_application_with_its_own_ca_uses_a_shared_address_and_the_exported_anchor(
     assert_ne!(export(&mesh), anchor);
     std::fs::write(&file, export(&mesh)).unwrap();
     assert_eq!(put(&clients), 0);
+}
+
+#[test]
+fn the_first_token_of_a_server_that_has_moved_names_its_new_address() {
+    real_timeouts();
+    let mut mesh = SecureMesh::start(1);
+    let (login, mut node) = (mesh.login("admin"), mesh.nodes.remove(0));
+    node.stop();
+    let moved = node.address(2389).to_string();
+    let mut node = node.with(&["--client-addr", &moved]);
+    node.start();
+    let create = ["token", "create", "--role", "server", "--endpoints", &moved];
+    let token = until_some("the server creates a token", || {
+        Some(login.skein(&create)).filter(|it| it.code == 0)
+    });
+    let token: mesh_identity::Token = token.stdout.trim().parse().unwrap();
+    assert_eq!(token.servers, [moved.parse().unwrap()]);
 }
 
 #[test]

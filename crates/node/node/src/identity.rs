@@ -172,6 +172,7 @@ impl NodeIdentity {
     pub(crate) fn services(
         &self,
         authority: &Authority,
+        info: &NodeInfo,
         config: ConfigCache,
         shutdown: &Shutdown,
     ) -> Services {
@@ -182,6 +183,7 @@ impl NodeIdentity {
         let enrollment = EnrollmentService::new(authority.clone(), self.id(), configs);
         let identities = IdentityService {
             authority: authority.clone(),
+            address: info.options.addresses.client.advertise.clone(),
             shutdown: shutdown.clone(),
         };
         Services::default()

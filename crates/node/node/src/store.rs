@@ -184,7 +184,8 @@ async fn serve_until_disk_fails(node: &Node, ports: &Ports, store: &Store, shutd
                     config: config.clone(),
                 };
                 let restarts = RestartService::server(authority.clone(), config, survey(node));
-                let services = (identity.services(&authority, node.config_cache.clone(), shutdown))
+                let config = node.config_cache.clone();
+                let services = (identity.services(&authority, &node.info, config, shutdown))
                     .with(restarts)
                     .with(oidc_sessions)
                     .with(forwarding(node, identity, shutdown))

@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use lifecycle::Shutdown;
 use mesh_identity::{IdentityId, Pace, Role, TOKEN_TTL_DEFAULT, TokenGrant, unix_now};
-use model::NodeId;
+use model::{HostPort, NodeId};
 use store_mvcc::Image;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
@@ -26,6 +26,8 @@ use crate::records::Change;
 #[derive(Clone)]
 pub struct IdentityService {
     pub authority: Authority,
+    /// The client address that this server advertises.
+    pub address: HostPort,
     pub shutdown: Shutdown,
 }
 
@@ -65,6 +67,7 @@ impl IdentityService {
             // An operator may have deleted the viewers' user.
             users::set_up(&authority.server, &authority.limits).await?;
         }
+        self.wait_until_listed().await?;
         let now = unix_now();
         let prepare = |image: &Image| {
             let new = NewToken::generate(&authority.trust(image)?, grant.clone(), now);
@@ -76,6 +79,23 @@ impl IdentityService {
             token: token.encode(),
             info: Some(record.to_api(now)),
         }))
+    }
+
+    /// A token names the recorded addresses. If the only server has moved, it would name none that
+    /// works until that server has updated its record.
+    async fn wait_until_listed(&self) -> Result<(), Status> {
+        let mut registry = self.authority.registry.clone();
+        let listed =
+            registry.wait_for(
+                |registry| match registry.as_ref().map(|it| &it.trust.servers[..]) {
+                    Some([only]) => only.addresses.client.as_ref() == Some(&self.address),
+                    _ => true,
+                },
+            );
+        match tokio::time::timeout(self.authority.limits.request_deadline, listed).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(errors::not_ready()),
+        }
     }
 
     pub(super) async fn request_rotation(
