@@ -6,6 +6,8 @@
 //! `SKEIN_ABUSE=10` scales the load to 200,000 watchers and as many connections as half of `ulimit
 //! -n`.
 
+mod greedy;
+
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
