@@ -159,6 +159,7 @@ impl KeyAccess {
             service,
             server,
         } = &claim;
+        rpc::identify_client(node.record.name.as_str());
         if let Some(observer) = rpc::observer(&head.extensions) {
             observer.identity(node.record.name.as_str());
             observer.user(&account::name(service));
