@@ -16,14 +16,15 @@ use syn::{Expr, UseTree};
 use super::{SourceFile, assert_none};
 
 /// The functions at which the search ends, as the end of the file's path and the function's name.
-const EXEMPT: [&str; 7] = [
+const EXEMPT: [&str; 8] = [
     // They use the data directory, on the main thread, which runs none of the runtime's tasks.
     "node/src/data_dir.rs open_when_unlocked",
     "node/src/data_plane.rs for_restart",
     "node/src/data_plane.rs start",
     "node/src/node.rs assemble",
     "membership/last_address.rs find_original",
-    // It examines sockets, which are on no mount.
+    // They examine sockets, which are on no mount.
+    "service-local/src/owner.rs closed_sockets_keep_their_user",
     "sessions/resumption.rs resumable",
     // It examines an endpoint's Unix socket, and only if several namespaces claim its port.
     "claims.rs is_foreign",

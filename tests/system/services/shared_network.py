@@ -26,6 +26,14 @@ SERVICES = """
 { kind: Service, name: api, ports: [9080], instance_wait: 0s }
 ---
 { kind: Service, name: logs, protocol: tcp, ports: [2003] }
+---
+{ kind: Service, name: batch }
+"""
+ONLY_WEB = "{ kind: Authorization, name: logs, service: logs, allow: [{ from: [web] }] }"
+RELAY = """
+{{ kind: Listener, name: relay, bind: "127.0.0.1:2010", protocol: tcp, to: relay }}
+---
+{{ kind: Cluster, name: relay, endpoints: ["{logs}:2003"] }}
 """
 GET = ("curl", "--disable", "--silent", "--max-time", "20", "http://api.skein/")
 AS_USER = ("setpriv", "--reuid=4001", "--regid=4001", "--clear-groups")
@@ -46,7 +54,7 @@ if sys.argv[3:]:
     ctypes.CDLL(None).prctl(PR_SET_DUMPABLE, ctypes.c_long(sys.argv[3] == "dumpable"))
 Server((sys.argv[1], int(sys.argv[2])), Handler).serve_forever()
 """
-SEND = "for _ in {1..100}; do echo $0 >/dev/tcp/logs.skein/2003; done"
+SEND = "for _ in {1..100}; do echo $0 >/dev/tcp/$1; done"
 PUBLISH = """
 table ip publish {
     chain output { type nat hook output priority -100; tcp dport 18000 dnat to 127.0.0.1:8000; }
@@ -82,6 +90,42 @@ def check_wildcard(box: Sandbox) -> None:
     expect_warning(box, box.start("blocked", *sink("api", "0.0.0.0", 9080)), "cannot listen on port 9080")
 
 
+def check_closing_senders(box: Sandbox, logs: Process) -> None:
+    """The node, `logs` and an idle `web` run as root."""
+    batches = itertools.count()
+
+    def send(*launcher: str, to: str = "logs.skein/2003") -> tuple[str, str]:
+        """Sends a new line 100 times. Returns it, and the sender's warnings."""
+        line = f"batch-{next(batches)}."
+        done = box.attempt(*launcher, "bash", "-c", SEND, line, to)
+        check_equal(f"the sender's exit code ({done.stderr})", done.returncode, 0)
+        return line, done.stderr
+
+    def arrives(*user: str) -> bool:
+        line, warnings = send(*user, "skein", "run", "web", "--")
+        if "was dropped" in warnings:
+            return False
+        until("no loss is silent", lambda: logs.output().count(line) == 100 or "was dropped" in doctor(box))
+        return logs.output().count(line) == 100
+
+    # A node that stalls for 40 ms loses a line, and reports that.
+    attempts = range(30)
+    confirm(any(arrives() for _ in attempts), "a service of the node's user can send and close beside another")
+    confirm(any(arrives(*AS_USER) for _ in attempts), "a user's only service can send and close")
+    box.skein("apply", "--wait", "-f", box.write("policy.yaml", ONLY_WEB))
+    confirm(any(arrives() for _ in attempts), "it can under a policy that allows it")
+
+    box.skein("apply", "--wait", "-f", box.write("relay.yaml", RELAY.format(logs=socket.gethostbyname("logs.skein"))))
+    relayed, _ = send(to="127.0.0.1/2010")
+    foreign, _ = send("setpriv", "--reuid=4002", "--regid=4002", "--clear-groups")
+    denied, warnings = send("skein", "run", "batch", "--")
+    confirm("was dropped" in warnings, "a sender that cannot be identified is warned")
+    confirm("was dropped" in doctor(box), "`doctor` reports the loss")
+    confirm(any(arrives(*AS_USER) for _ in attempts), "later lines arrive")
+    for line, sender in (relayed, "an edge client"), (foreign, "another user"), (denied, "a denied service"):
+        confirm(line not in logs.output(), f"{sender} does not pass for `web`")
+
+
 def check_tcp(box: Sandbox) -> None:
     logs = box.start("logs", *sink("logs", "127.0.0.1", 2004))
     logs.wait_for("registered")
@@ -90,26 +134,10 @@ def check_tcp(box: Sandbox) -> None:
     client = box.start("idle", "skein", "run", "web", "--", "bash", "-c", idle)
     logs.wait_for("idle")
     confirm("warning: logs " not in logs.log(), "a loopback listener gets no warning")
-    batches = itertools.count()
-
-    def send(*user: str) -> tuple[bool, bool]:
-        """Returns whether all lines have arrived, and whether `skein run` has warned."""
-        line = f"batch-{next(batches)}."
-        done = box.attempt(*user, "skein", "run", "web", "--", "bash", "-c", SEND, line)
-        check_equal(f"the sender's exit code ({done.stderr})", done.returncode, 0)
-        if "was dropped" in done.stderr:
-            return False, True
-        until("no loss is silent", lambda: logs.output().count(line) == 100 or "was dropped" in doctor(box))
-        return logs.output().count(line) == 100, False
-
-    # Either outcome depends on a race between the sender and the node.
-    attempts = range(30)
     if tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 17):
-        confirm(any(send(*AS_USER)[0] for _ in attempts), "a user's only service can send and close")
+        check_closing_senders(box, logs)
     else:
         skip_part("senders that close at once: this kernel forgets the user of a closed socket")
-    confirm(any(send()[1] for _ in attempts), "a sender that cannot be identified is warned")
-    confirm("was dropped" in doctor(box), "`doctor` reports the loss")
 
     logs.stop()
     passed("an idle connection does not delay the stop of the only instance")

@@ -35,7 +35,7 @@ use futures_util::future::BoxFuture;
 use node_base::blocking;
 use node_base::state::active_config::ActiveConfig;
 use proxy_config::compiled::TargetNode;
-use proxy_server::{Callers, Identified};
+use proxy_server::{Callers, Identified, TcpCallee};
 use service_local::protocol::{Refusal, RefusalKind};
 use service_local::{Channel, SocketAddress};
 use tokio::net::{UnixListener, UnixStream};
@@ -177,8 +177,9 @@ impl Callers for Sessions {
         &self,
         client: SocketAddr,
         local: SocketAddr,
+        callee: Option<TcpCallee>,
     ) -> BoxFuture<'_, Result<Identified, String>> {
-        Box::pin(self.callers.identify(client, local))
+        Box::pin(self.callers.identify(client, local, callee))
     }
 
     fn serve_keys(&self, stream: std::net::TcpStream, caller: Identified) {

@@ -167,6 +167,7 @@ fn specs(service: &Service, node: &TargetNode) -> impl Iterator<Item = InstanceS
             name: Some(name),
             address,
             bound: None,
+            owner: None,
         });
         let spec = InstanceSpec {
             other_ports: ports.collect(),

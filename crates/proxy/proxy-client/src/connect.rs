@@ -19,6 +19,7 @@ use crate::guard::Guard;
 use crate::https_proxy::HttpsProxy;
 use crate::message::Error;
 use crate::resolver::Resolver;
+use crate::socket::socket_for;
 use crate::tls_stream::TlsStream;
 use crate::trust::Trust;
 
@@ -177,7 +178,7 @@ async fn connect_to_any(addresses: &[SocketAddr]) -> io::Result<(TcpStream, Sock
     loop {
         if let Some(address) = untried.next() {
             attempts.spawn(async move {
-                let socket = TcpStream::connect(address).await?;
+                let socket = socket_for(address)?.connect(address).await?;
                 socket.set_nodelay(true)?;
                 Ok((socket, address))
             });

@@ -13,6 +13,7 @@ mod message;
 mod no_proxy;
 mod pool;
 mod resolver;
+mod socket;
 mod tls_stream;
 mod trust;
 
@@ -21,3 +22,4 @@ pub use guard::Permits;
 pub use https_proxy::{HttpsProxy, ProxyUrlError};
 pub use message::{Error, Limits, Response, USER_AGENT};
 pub use no_proxy::NoProxy;
+pub use socket::{OWN_SOCKET_TOS, socket_for};

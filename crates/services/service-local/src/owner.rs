@@ -6,8 +6,9 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use netlink_packet_core::{NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload};
+use netlink_packet_sock_diag::inet::nlas::Nla;
 use netlink_packet_sock_diag::inet::{
-    ExtensionFlags, InetRequest, InetResponseHeader, SocketId, StateFlags,
+    ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags,
 };
 use netlink_packet_sock_diag::{
     AF_INET, AF_INET6, IPPROTO_TCP, SockDiagMessage, TCP_FIN_WAIT1, TCP_LISTEN,
@@ -17,7 +18,7 @@ use socket2::{Socket, Type};
 
 /// `INET_DIAG_NOCOOKIE`: the addresses alone select the socket.
 const ANY_COOKIE: [u8; 8] = [0xff; 8];
-/// The response for one socket without extensions has about 130 bytes.
+/// The response for one socket has about 140 bytes.
 const RESPONSE_BYTES: usize = 1024;
 /// A loopback connection is established at once, unless a firewall drops it.
 const SELF_TEST_TIMEOUT: Duration = Duration::from_millis(1);
@@ -31,6 +32,8 @@ pub struct Owner {
     pub inode: u32,
     /// The address that it is bound to, which for a listener may be a wildcard.
     pub address: SocketAddr,
+    /// The TOS byte of its packets.
+    pub tos: u8,
 }
 
 /// The client's end of a connection.
@@ -38,27 +41,26 @@ pub struct Owner {
 pub enum Client {
     /// A process holds it.
     Open(Owner),
-    /// It is closed, or not in this network namespace.
-    Closed {
-        /// The user that created it. Recent kernels know that until its FIN is acknowledged.
-        uid: Option<u32>,
-    },
+    /// It is closed, or not in this network namespace. Since Linux 6.17, the kernel knows the owner
+    /// until the FIN is acknowledged. The inode is 0.
+    Closed(Option<Owner>),
 }
 
 /// The socket that is connected from `client` to `server`.
 pub fn of_client(client: SocketAddr, server: SocketAddr) -> io::Result<Client> {
-    let Some(socket) = connected(client, server)? else {
-        return Ok(Client::Closed { uid: None });
-    };
-    let closing = closing_uid(&socket);
-    let uid = closing.filter(|uid| *uid != 0 || closed_sockets_keep_their_user());
-    Ok(owner(socket).map_or(Client::Closed { uid }, Client::Open))
+    Ok(match connected(client, server)? {
+        Some(socket) if socket.owner.inode != 0 => Client::Open(socket.owner),
+        socket => {
+            let owner = socket.and_then(Found::closing_owner);
+            Client::Closed(owner.filter(|it| it.uid != 0 || closed_sockets_keep_their_user()))
+        }
+    })
 }
 
 /// Whether a client that has closed its socket sent data that `server` has not read.
 pub fn has_unread_data(client: SocketAddr, server: SocketAddr) -> io::Result<bool> {
     // The FIN counts as one byte.
-    Ok(connected(server, client)?.is_some_and(|it| it.recv_queue > 1))
+    Ok(connected(server, client)?.is_some_and(|it| it.unread_bytes > 1))
 }
 
 /// The owner of the listener that would accept a connection to `address`.
@@ -69,7 +71,8 @@ pub fn of_listener(address: SocketAddr) -> io::Result<Option<Owner>> {
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     let found = look_up(address, SocketAddr::new(unspecified, 0))?;
-    Ok(found.filter(|it| it.state == TCP_LISTEN).and_then(owner))
+    let found = found.filter(|it| it.state == TCP_LISTEN && it.owner.inode != 0);
+    Ok(found.map(|it| it.owner))
 }
 
 /// Like [`of_listener`], for an address that may be another machine's, which a wildcard listener
@@ -81,28 +84,59 @@ pub fn of_local_listener(address: SocketAddr) -> io::Result<Option<Owner>> {
     }
 }
 
-fn connected(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<InetResponseHeader>> {
+fn connected(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<Found>> {
     let found = look_up(canonical(local), canonical(peer))?;
     // Without such a connection, the kernel returns a listener on the local port.
     Ok(found.filter(|it| it.state != TCP_LISTEN))
 }
 
-/// In later states, the kernel keeps only a remnant of the socket, whose uid is always 0.
-fn closing_uid(socket: &InetResponseHeader) -> Option<u32> {
-    (socket.inode == 0 && socket.state == TCP_FIN_WAIT1).then_some(socket.uid)
+/// What the kernel reports of a socket.
+struct Found {
+    /// A closed socket has no inode, and its uid may read as 0, which must not be taken for root.
+    owner: Owner,
+    state: u8,
+    unread_bytes: u32,
 }
 
-/// Older kernels report uid 0 for every closed socket. A process of root cannot see the difference.
+impl Found {
+    fn new(response: &InetResponse) -> Self {
+        let (header, id) = (&response.header, &response.header.socket_id);
+        let tos = response.nlas.iter().find_map(|it| match it {
+            Nla::Tos(tos) => Some(*tos),
+            _ => None,
+        });
+        let owner = Owner {
+            uid: header.uid,
+            inode: header.inode,
+            address: canonical(SocketAddr::new(id.source_address, id.source_port)),
+            tos: tos.unwrap_or(0),
+        };
+        Self {
+            owner,
+            state: header.state,
+            unread_bytes: header.recv_queue,
+        }
+    }
+
+    /// In later states, the kernel keeps only a remnant of the socket, whose uid is always 0.
+    fn closing_owner(self) -> Option<Owner> {
+        (self.owner.inode == 0 && self.state == TCP_FIN_WAIT1).then_some(self.owner)
+    }
+}
+
+/// Older kernels report uid 0 for every closed socket.
 fn closed_sockets_keep_their_user() -> bool {
     static RESULT: OnceLock<bool> = OnceLock::new();
     let test = || {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).ok()?;
         let server = listener.local_addr().ok()?;
         let socket = TcpStream::connect_timeout(&server, SELF_TEST_TIMEOUT).ok()?;
+        // Root sees the difference only on a socket of another user. Other users may not do this.
+        let _ = std::os::unix::fs::fchown(&socket, Some(1), None);
         let client = socket.local_addr().ok()?;
         drop(socket);
-        let uid = closing_uid(&connected(client, server).ok()??)?;
-        Some(RESULT.get_or_init(|| uid != 0))
+        let owner = connected(client, server).ok()??.closing_owner()?;
+        Some(RESULT.get_or_init(|| owner.uid != 0))
     };
     RESULT.get().or_else(test) == Some(&true)
 }
@@ -111,20 +145,9 @@ fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
-/// A closed socket has no inode, and its uid may read as 0, which must not be taken for root.
-fn owner(socket: InetResponseHeader) -> Option<Owner> {
-    let id = socket.socket_id;
-    let address = canonical(SocketAddr::new(id.source_address, id.source_port));
-    (socket.inode != 0).then_some(Owner {
-        uid: socket.uid,
-        inode: socket.inode,
-        address,
-    })
-}
-
 /// Looks up one socket in the kernel's hash table. The kernel responds before `send` returns, so
 /// this never blocks.
-fn look_up(source: SocketAddr, destination: SocketAddr) -> io::Result<Option<InetResponseHeader>> {
+fn look_up(source: SocketAddr, destination: SocketAddr) -> io::Result<Option<Found>> {
     let kind = Type::DGRAM.nonblocking();
     let mut netlink = Socket::new(AF_NETLINK.into(), kind, Some(NETLINK_SOCK_DIAG.into()))?;
     netlink.send(&encode_request(source, destination))?;
@@ -133,7 +156,9 @@ fn look_up(source: SocketAddr, destination: SocketAddr) -> io::Result<Option<Ine
     let response = NetlinkMessage::<SockDiagMessage>::deserialize(&response[..length])
         .map_err(|error| io::Error::other(error.to_string()))?;
     match response.payload {
-        NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(it)) => Ok(Some(it.header)),
+        NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(it)) => {
+            Ok(Some(Found::new(&it)))
+        }
         NetlinkPayload::Error(error) => match error.to_io() {
             error if error.kind() == io::ErrorKind::NotFound => Ok(None),
             error => Err(error),
@@ -146,7 +171,7 @@ fn encode_request(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
     let request = InetRequest {
         family: if source.is_ipv4() { AF_INET } else { AF_INET6 },
         protocol: IPPROTO_TCP,
-        extensions: ExtensionFlags::empty(),
+        extensions: ExtensionFlags::TOS,
         states: StateFlags::all(),
         socket_id: SocketId {
             source_port: source.port(),
@@ -180,6 +205,7 @@ mod tests {
             uid: rustix::process::geteuid().as_raw(),
             inode: inode.try_into().unwrap(),
             address,
+            tos: 0,
         }
     }
 
@@ -197,10 +223,10 @@ mod tests {
         drop(socket);
         // A process that another test is starting may hold a copy of the socket for a moment.
         let mut states = (0..100_000).map(|_| of_client(client, server).unwrap());
-        let Some(Client::Closed { uid }) = states.find(|it| *it != Client::Open(owner)) else {
+        let Some(Client::Closed(closed)) = states.find(|it| *it != Client::Open(owner)) else {
             panic!("the socket is still open");
         };
-        assert!(uid.is_none_or(|uid| uid == owner.uid && uid != 0));
+        assert!(closed.is_none_or(|it| it == Owner { inode: 0, ..owner }));
     }
 
     #[test]
@@ -227,10 +253,7 @@ mod tests {
             Some(expected(&listener, address))
         );
         let peer = SocketAddr::from(([127, 0, 0, 2], 1));
-        assert_eq!(
-            of_client(address, peer).unwrap(),
-            Client::Closed { uid: None }
-        );
+        assert_eq!(of_client(address, peer).unwrap(), Client::Closed(None));
         assert_eq!(of_listener(peer).unwrap(), None);
     }
 }

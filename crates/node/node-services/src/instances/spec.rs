@@ -9,7 +9,7 @@ use proxy_config::compiled::{
     Endpoint, InstanceDetails, LocalPort, Offer, ResourceName, is_workload_ip, sole_offer,
 };
 use proxy_server::{AddressClaim, PortOwner, SocketSource};
-use service_local::owner::of_listener;
+use service_local::owner::{Client, of_client, of_listener};
 
 use crate::ids::{slot_address, slot_in};
 use crate::permission::LocalUser;
@@ -47,8 +47,8 @@ pub struct InstanceSpec {
     pub(crate) workload: Option<Workload>,
     /// The Unix user that runs it.
     pub(crate) user: LocalUser,
-    /// Each new connection requires that `user` holds the port.
-    pub(crate) checks_owner: bool,
+    /// See [`OfferedPort::owner`].
+    pub(crate) port_owner: Option<u32>,
     pub name: Option<Arc<str>>,
     pub labels: BTreeMap<String, String>,
     pub(crate) weight: u32,
@@ -65,6 +65,8 @@ pub struct OfferedPort {
     pub address: Address,
     /// The wildcard address that it is bound to, if it is.
     pub(crate) bound: Option<IpAddr>,
+    /// Each new connection requires that this user holds the port.
+    pub(crate) owner: Option<u32>,
 }
 
 /// The network namespace that an instance runs in.
@@ -111,7 +113,7 @@ impl InstanceSpec {
             numbered_name: None,
             workload: None,
             user,
-            checks_owner: false,
+            port_owner: None,
             name: None,
             labels: BTreeMap::new(),
             weight: 1,
@@ -203,9 +205,13 @@ impl InstanceSpec {
                 is_wildcard: port.bound.is_some() && self.workload.is_none(),
                 is_verified: !is_static,
                 source: self.workload.as_ref().map(|it| it.sockets.clone()),
-                owner: self.checks_owner.then_some(PortOwner {
-                    uid: self.user.uid,
-                    look_up: |address| Some(of_listener(address).ok()??.uid),
+                owner: port.owner.map(|uid| PortOwner {
+                    uid,
+                    of_listener: |address| Some(of_listener(address).ok()??.uid),
+                    of_accepted: |server, client| match of_client(server, client) {
+                        Ok(Client::Open(owner)) => Some(owner.uid),
+                        Ok(Client::Closed(_)) | Err(_) => None,
+                    },
                 }),
             })
     }
@@ -216,6 +222,7 @@ impl InstanceSpec {
             name: self.port_name.clone(),
             address: self.address.clone(),
             bound: self.bound,
+            owner: self.port_owner,
         };
         [first].into_iter().chain(self.other_ports.iter().cloned())
     }

@@ -4,7 +4,8 @@
 //! whose command holds that socket. Only the sessions of that user and of root are asked, so one
 //! user cannot claim another's connection. Otherwise, it is the user's static instance.
 //!
-//! No process holds a socket that has been closed. Its user then decides, if it runs one service.
+//! No process holds a socket that has been closed. It counts for one of the services of its user,
+//! unless the choice could change what the policy decides.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::{Mutex, MutexGuard};
-use proxy_server::Identified;
+use proxy_server::{Identified, OWN_SOCKET_TOS, TcpCallee};
 use service_local::owner::{self, Client, Owner};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -32,6 +33,8 @@ const OPENING_PERIOD: Duration = Duration::from_secs(6);
 /// How long a session that has ended still counts for the connections that its command has closed.
 const EXPIRY_DELAY: Duration = Duration::from_secs(2);
 const RECONNECT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a socket may take to close after its process has given up the descriptor.
+const CLOSE_TIME: Duration = Duration::from_millis(100);
 /// The sessions that made the latest connections are asked first, so that a busy caller does not
 /// wake all others.
 const RECENT_SESSIONS: usize = 3;
@@ -134,23 +137,33 @@ impl CallerTable {
         &self,
         client: SocketAddr,
         local: SocketAddr,
+        callee: Option<TcpCallee>,
     ) -> Result<Identified, String> {
         let look_up = || {
             owner::of_client(client, local)
                 .map_err(|error| format!("failed to look up the client's socket: {error}"))
         };
-        let uid = match look_up()? {
+        let owner = match look_up()? {
             Client::Open(owner) => {
                 let claim = self.claim(owner).await;
-                if matches!(claim, Claim::Session(_)) || look_up()? == Client::Open(owner) {
-                    return self.identity_for(&claim, owner.uid);
+                let identity = self.identity_for(&claim, owner.uid);
+                if identity.is_err() && callee.is_some() && look_up()? == Client::Open(owner) {
+                    sleep(CLOSE_TIME).await;
                 }
-                Some(owner.uid)
+                if matches!(claim, Claim::Session(_)) || look_up()? == Client::Open(owner) {
+                    return identity;
+                }
+                Some(owner)
             }
-            Client::Closed { uid } => uid,
+            Client::Closed(owner) => owner,
         };
+        if owner.is_some_and(|it| it.tos == OWN_SOCKET_TOS) {
+            return Err("the proxy's own connections are no Service's".to_owned());
+        }
         self.settled().await;
-        uid.and_then(|uid| self.sole_identity(uid)).ok_or_else(|| {
+        let uid = owner.map(|it| it.uid);
+        let identity = uid.and_then(|uid| self.identity_of_user(uid, callee.as_ref()));
+        identity.ok_or_else(|| {
             if owner::has_unread_data(client, local).unwrap_or(true) {
                 self.report_loss(uid, local);
             }
@@ -224,21 +237,25 @@ impl CallerTable {
         }
     }
 
-    /// The only service that `uid` runs here, which any process of that user could ask to run. The
-    /// node's user has none: its socket may be the proxy's own, with the data of an edge client.
-    fn sole_identity(&self, uid: u32) -> Option<Identified> {
+    /// The identity of a closed socket: the most recently active service of its user, which any
+    /// process of that user could ask to run. An HTTP instance is told its caller, so there is no
+    /// choice without `callee`.
+    fn identity_of_user(&self, uid: u32, callee: Option<&TcpCallee>) -> Option<Identified> {
         let state = self.lock();
-        let of_static = state
-            .statics
-            .get(&uid)
-            .map(Result::as_ref)
-            .transpose()
-            .ok()?;
-        let sessions = state.sessions.values().filter(|it| it.uid == uid);
-        let mut identities = sessions.map(|it| &it.identity).chain(of_static);
-        let first = identities.next()?;
-        let is_sole = identities.all(|it| it.service == first.service);
-        (is_sole && uid != rustix::process::geteuid().as_raw()).then(|| first.clone())
+        let of_static = state.statics.get(&uid).map(Result::as_ref);
+        let of_static = of_static.transpose().ok()?;
+        let mut sessions = Vec::from_iter(state.sessions.values().filter(|it| it.uid == uid));
+        sessions.sort_unstable_by_key(|it| Reverse(it.last_active));
+        let identities = sessions.iter().map(|it| &it.identity).chain(of_static);
+        // The policy protects a Service from others, and not from the user that runs it.
+        let (own, others): (Vec<_>, Vec<_>) =
+            identities.partition(|it| callee.is_some_and(|callee| callee.service == it.service));
+        let chosen = *others.first().or(own.first())?;
+        let is_alike = |other: &&Identified| {
+            other.service == chosen.service
+                || callee.is_some_and(|it| it.treats_alike(&chosen.service, &other.service))
+        };
+        others.iter().all(is_alike).then(|| chosen.clone())
     }
 
     /// The sender sees no error, so every session that may be the sender's is warned.
@@ -330,133 +347,4 @@ async fn ask(candidates: &[Candidate], owner: Owner) -> Claim {
 }
 
 #[cfg(test)]
-mod tests {
-    use proxy_config::compiled::ResourceName;
-    use service_local::Channel;
-    use service_local::protocol::{NodeMessage, RunMessage};
-    use tokio::net::UnixStream;
-
-    use super::*;
-    use crate::sessions::warnings::Origin;
-
-    const HIDDEN_UID: u32 = 33;
-
-    fn identity(name: &str) -> Identified {
-        Identified {
-            service: ResourceName {
-                namespace: "default".into(),
-                name: name.into(),
-            },
-            revoked: watch::channel(false).1,
-        }
-    }
-
-    /// A `skein run` whose command holds the socket `held`.
-    fn peer(held: u32) -> Peer {
-        let (node, run) = UnixStream::pair().unwrap();
-        let (peer, mut driver) = Peer::new();
-        tokio::spawn(async move { driver.run(&mut Channel::new(node)).await });
-        tokio::spawn(async move {
-            let mut channel = Channel::new(run);
-            while let Ok(NodeMessage::FindSocket { id, inode }) = channel.receive().await {
-                let found = inode == held;
-                channel
-                    .send(&RunMessage::SocketFound {
-                        id,
-                        found,
-                        hidden_users: vec![HIDDEN_UID],
-                    })
-                    .unwrap();
-            }
-        });
-        peer
-    }
-
-    fn settled() -> CallerTable {
-        let table = CallerTable::default();
-        table.is_settled.send_replace(true);
-        table
-    }
-
-    async fn caller(table: &CallerTable, uid: u32, inode: u32) -> Option<String> {
-        let address = SocketAddr::from(([127, 0, 0, 1], 1));
-        let claim = table
-            .claim(Owner {
-                uid,
-                inode,
-                address,
-            })
-            .await;
-        let identity = table.identity_for(&claim, uid);
-        Some(identity.ok()?.service.to_string())
-    }
-
-    #[tokio::test]
-    async fn only_sessions_of_the_sockets_user_and_of_root_can_claim_it() {
-        let table = settled();
-        let _own: Vec<_> = (1..=6)
-            .map(|inode| table.add_session(1000, identity(&format!("s{inode}")), peer(inode)))
-            .collect();
-        let root = table.add_session(0, identity("root"), peer(7));
-        for inode in 1..=6 {
-            assert_eq!(caller(&table, 1000, inode).await, Some(format!("s{inode}")));
-        }
-        assert_eq!(caller(&table, 1001, 1).await, None);
-        assert_eq!(caller(&table, 0, 1).await, None);
-        assert_eq!(caller(&table, 1001, 7).await.unwrap(), "root");
-        drop(root);
-        assert_eq!(caller(&table, 1001, 7).await, None);
-    }
-
-    #[tokio::test]
-    async fn a_static_identity_applies_to_what_no_session_claims() {
-        let table = settled();
-        table.set_statics([(1000, Ok(identity("db")))].into());
-        let _session = table.add_session(1000, identity("web"), peer(1));
-        assert_eq!(caller(&table, 1000, 1).await.unwrap(), "web");
-        assert_eq!(caller(&table, 1000, 2).await.unwrap(), "db");
-        assert_eq!(caller(&table, 1001, 2).await, None);
-
-        let (suspended, _driver) = Peer::new();
-        let _suspended = table.add_session(1000, identity("batch"), suspended);
-        assert_eq!(caller(&table, 1000, 1).await.unwrap(), "web");
-        assert_eq!(caller(&table, 1000, 2).await, None);
-    }
-
-    #[tokio::test]
-    async fn a_process_that_cannot_be_inspected_is_reported() {
-        let table = settled();
-        let _root = table.add_session(0, identity("web"), peer(1));
-        assert_eq!(caller(&table, 1000, 2).await, None);
-        assert!(table.warnings.list(Origin::Node).is_empty());
-        assert_eq!(caller(&table, HIDDEN_UID, 2).await, None);
-        assert!(table.warnings.list(Origin::Node)[0].contains("CAP_SYS_PTRACE"));
-    }
-
-    #[test]
-    fn a_closed_socket_has_the_identity_of_its_users_only_service() {
-        let table = settled();
-        let node = rustix::process::geteuid().as_raw();
-        let user = node + 1;
-        let add = |uid, name| table.add_session(uid, identity(name), Peer::new().0);
-        let sole = |uid| table.sole_identity(uid).map(|it| it.service.to_string());
-        let _sessions = [add(user, "web"), add(user, "web"), add(node, "api")];
-        assert_eq!(sole(user).unwrap(), "web");
-        assert_eq!((sole(node), sole(user + 1)), (None, None));
-
-        let second = add(user, "batch");
-        assert_eq!(sole(user), None);
-        drop(second);
-        table.set_statics([(user, Ok(identity("db"))), (user + 1, Ok(identity("db")))].into());
-        assert_eq!((sole(user), sole(user + 1)), (None, Some("db".into())));
-    }
-
-    #[tokio::test]
-    async fn a_connection_waits_for_its_session_after_a_restart() {
-        let table = CallerTable::default();
-        let (identified, _session) = tokio::join!(biased; caller(&table, 1000, 1), async {
-            table.add_session(1000, identity("web"), peer(1))
-        });
-        assert_eq!(identified.unwrap(), "web");
-    }
-}
+mod tests;

@@ -292,6 +292,7 @@ impl Hosting<'_> {
                 name: port.offer.name.clone(),
                 address: socket.address.clone(),
                 bound: wildcard(socket),
+                owner: socket.owner,
             })
         });
         let declared_ports = ports.iter().filter_map(|port| match port.offer.listen {
@@ -311,12 +312,7 @@ impl Hosting<'_> {
             declared_ports: declared_ports.collect(),
             bound: wildcard(socket),
             workload: self.workload.clone(),
-            // Root's command may switch its user, and NAT may publish an address without a listener.
-            checks_owner: self.user.uid != 0
-                && self.workload.is_none()
-                && !ports
-                    .iter()
-                    .any(|it| matches!(it.offer.listen, Listen::Address(_))),
+            port_owner: socket.owner,
             is_ready,
             skips_default_probe: self.workload.is_some() || self.instance.reports_health,
             ..InstanceSpec::new(

@@ -59,6 +59,8 @@ pub(super) struct OwnSocket {
     pub(super) exposed: Option<SocketAddr>,
     /// A process outside the command holds it.
     pub(super) is_outside: bool,
+    /// The user of its TCP listener, if that is on the machine's network.
+    pub(super) owner: Option<u32>,
 }
 
 impl OwnSocket {
@@ -68,6 +70,7 @@ impl OwnSocket {
             pinned: None,
             exposed: None,
             is_outside: false,
+            owner: None,
         }
     }
 }
@@ -90,6 +93,8 @@ pub(super) struct OwnerCheck<'a> {
     verified: Option<Verified>,
     /// The Unix socket that last passed.
     pinned: Option<PinnedSocket>,
+    /// The user that was first seen to listen at an `--address`.
+    address_owner: Option<u32>,
 }
 
 /// An open socket file. The proxy dials it through `/proc/self/fd`, so its user cannot redirect the
@@ -142,6 +147,7 @@ impl<'a> OwnerCheck<'a> {
             any_process,
             peer,
             verified: None,
+            address_owner: None,
             pinned: None,
         }
     }
@@ -199,6 +205,7 @@ impl<'a> OwnerCheck<'a> {
             inode: owner.inode,
             socket: OwnSocket {
                 is_outside,
+                owner: Some(owner.uid),
                 ..OwnSocket::at(Address::Ip(address))
             },
             expiry: Instant::now(),
@@ -223,11 +230,19 @@ impl<'a> OwnerCheck<'a> {
     }
 
     /// Only the probe can tell whether anything serves an address that has no listener here.
-    fn check_address(&self, address: SocketAddr) -> io::Result<Listener> {
-        Ok(match owner::of_local_listener(address)? {
-            Some(owner) if owner.uid != self.uid && self.uid != 0 => Listener::Foreign(owner.uid),
-            _ => Listener::Own(OwnSocket::at(Address::Ip(address))),
-        })
+    fn check_address(&mut self, address: SocketAddr) -> io::Result<Listener> {
+        if let Some(Owner { uid, .. }) = owner::of_local_listener(address)? {
+            // Root may publish any user's port, but no other user may take it over.
+            let is_chosen = self.uid == 0 && self.address_owner.is_none_or(|it| it == uid);
+            if uid != self.uid && !is_chosen {
+                return Ok(Listener::Foreign(uid));
+            }
+            self.address_owner = Some(uid);
+        }
+        Ok(Listener::Own(OwnSocket {
+            owner: self.address_owner,
+            ..OwnSocket::at(Address::Ip(address))
+        }))
     }
 
     async fn check_path(&mut self, path: &Path) -> io::Result<Listener> {
@@ -290,6 +305,35 @@ mod tests {
             let other = OwnerCheck::new(uid + 1, true, &peer).check(&listen).await;
             assert_eq!(other, Listener::Foreign(uid));
         }
+    }
+
+    #[tokio::test]
+    async fn an_address_stays_with_the_user_that_first_listened_there() {
+        let (uid, (peer, _)) = (rustix::process::geteuid().as_raw(), Peer::new());
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listen = Listen::Address(socket.local_addr().unwrap());
+        let owner_of = |listener| match listener {
+            Listener::Own(own) => own.owner,
+            other => panic!("{other:?}"),
+        };
+        let mut check = OwnerCheck::new(0, false, &peer);
+        assert_eq!(
+            owner_of(check.check(&listen).await),
+            None,
+            "NAT needs no listener"
+        );
+        let listener = socket.listen(1).unwrap();
+        assert_eq!(owner_of(check.check(&listen).await), Some(uid));
+
+        let mut taken = OwnerCheck::new(0, false, &peer);
+        taken.address_owner = Some(uid + 1);
+        assert_eq!(
+            taken.check(&listen).await == Listener::Foreign(uid),
+            uid != 0
+        );
+        drop(listener);
+        assert_eq!(owner_of(check.check(&listen).await), Some(uid));
     }
 
     #[tokio::test]

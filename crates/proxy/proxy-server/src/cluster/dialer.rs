@@ -18,11 +18,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard};
+use proxy_client::socket_for;
 use proxy_config::compiled::{CompiledConfig, Endpoint, Instance, ResourceName, is_workload_ip};
 use proxy_filters::DialPolicy;
 use tokio::net::TcpStream;
 
-use self::claims::{AddressClaim, ClaimId, Claims, destination, is_foreign};
+use self::claims::{AddressClaim, ClaimId, Claims, PortOwner, destination, is_foreign};
 use self::socket::{SocketSource, behind_nat, connect_masked};
 use self::teams::{Teams, teams_of};
 use super::reachability::Reachability;
@@ -183,12 +184,22 @@ impl Dialer {
                  `node_upstreams`",
             )),
             (_, Some(path)) => connect_unix(path).await,
-            (Access::Direct | Access::Masked, None) if self.has_lost_port(address) => {
-                Err(nix::errno::Errno::ECONNREFUSED.into())
-            }
-            (Access::Direct, None) => TcpStream::connect(address).await,
-            (Access::Masked, None) => {
-                connect_masked((destination(address), address.port()).into()).await
+            (Access::Direct | Access::Masked, None) => {
+                let owner = self.port_owner(address);
+                let refused = || Err(nix::errno::Errno::ECONNREFUSED.into());
+                if owner.is_some_and(|it| !it.listens(address)) {
+                    return refused();
+                }
+                let stream = if access == Access::Masked {
+                    connect_masked((destination(address), address.port()).into()).await?
+                } else {
+                    socket_for(address)?.connect(address).await?
+                };
+                // Another user may have bound the port since the first check.
+                match owner {
+                    Some(owner) if !owner.serves(address, stream.local_addr()?) => refused(),
+                    _ => Ok(stream),
+                }
             }
             (Access::Isolated, None) => {
                 let source = self.source(address)?;
@@ -263,18 +274,16 @@ impl Dialer {
         }
     }
 
-    /// Whether the user of this Service's instance at `address` has stopped listening there.
-    fn has_lost_port(&self, address: SocketAddr) -> bool {
-        let owner = self.service.as_ref().and_then(|service| {
-            let state = self.local.read();
-            let claim = state.claims.at(Some(address.port())).find(|it| {
-                it.address == address
-                    && it.service.namespace == self.namespace
-                    && it.service.name == *service
-            })?;
-            claim.owner
-        });
-        owner.is_some_and(|owner| (owner.look_up)(address) != Some(owner.uid))
+    /// The only user that may get the calls to this Service's instance at `address`.
+    fn port_owner(&self, address: SocketAddr) -> Option<PortOwner> {
+        let service = self.service.as_ref()?;
+        let state = self.local.read();
+        let claim = state.claims.at(Some(address.port())).find(|it| {
+            it.address == address
+                && it.service.namespace == self.namespace
+                && it.service.name == *service
+        })?;
+        claim.owner
     }
 
     fn source(&self, address: SocketAddr) -> io::Result<Arc<dyn SocketSource>> {

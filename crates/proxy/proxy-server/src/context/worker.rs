@@ -91,6 +91,9 @@ pub(crate) struct Worker {
     pub(crate) overload_replies: Cell<usize>,
     /// Set late in a shutdown, when the service port serves only this machine.
     pub(crate) refuses_other_nodes: Cell<bool>,
+    /// Lets one local caller that has already closed proceed in each turn. Short turns identify the
+    /// next ones in time.
+    pub(crate) closed_callers: tokio::sync::Mutex<()>,
     connections_max: usize,
 }
 
@@ -173,6 +176,7 @@ impl Worker {
             mirrors: Cell::new(0),
             overload_replies: Cell::new(0),
             refuses_other_nodes: Cell::new(false),
+            closed_callers: tokio::sync::Mutex::default(),
             connections_max,
         }
     }

@@ -75,6 +75,9 @@ async fn accept(
             accepted = socket.accept() => match accepted {
                 Ok((stream, peer)) => {
                     backoff.reset();
+                    // The kernel soon forgets who has closed a connection, so a burst of them must
+                    // not wait in the queue.
+                    let takes_turns = is_shared && !outbound::has_closed(&stream);
                     // A workload leaves as much capacity to the others as it takes.
                     let is_greedy = is_workload && connections.len() >= worker.spare_capacity();
                     if !is_greedy && worker.make_capacity() {
@@ -82,7 +85,7 @@ async fn accept(
                     } else {
                         reject_overloaded(worker, listener, stream, peer, connections);
                     }
-                    if is_shared {
+                    if takes_turns {
                         // Otherwise the first worker to wake would take a whole burst.
                         yield_now().await;
                     }

@@ -14,10 +14,12 @@ use std::task::Poll;
 use std::time::Duration;
 
 use proxy_config::compiled::{Cluster, ServiceProtocol};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
+use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use crate::context::{ConnectionPermit, OutboundKind, OutboundListener, Worker, WorkerListener};
@@ -25,7 +27,7 @@ use crate::downstream::http1;
 use crate::downstream::report::Opening;
 use crate::http::request::local_client::{DialledService, LocalClient};
 use crate::net::io::{Stream, reset};
-use crate::outbound::callers::{Identified, WORKLOAD_KEYS_ADDRESS};
+use crate::outbound::callers::{Identified, TcpCallee, WORKLOAD_KEYS_ADDRESS};
 use crate::outbound::network::from_workload;
 
 /// How long the node may take to identify a caller.
@@ -55,7 +57,9 @@ pub(super) async fn serve(
     let identity = match &outbound.kind {
         OutboundKind::Workload(caller) => Ok(caller.clone()),
         OutboundKind::ProxyPort | OutboundKind::Address => {
-            let identifying = outbound.options.callers.identify(peer, bound);
+            let service = dialled.as_ref().ok().and_then(|(_, it)| it.as_ref());
+            let callee = service.and_then(|it| tcp_callee(&permit, it));
+            let identifying = outbound.options.callers.identify(peer, bound, callee);
             let identity = timeout(IDENTIFY_TIMEOUT, identifying).await;
             // After a reset another process can take the client's address, and would have been
             // identified in its place.
@@ -66,6 +70,10 @@ pub(super) async fn serve(
             }
         }
     };
+    if matches!(outbound.kind, OutboundKind::Address) && has_closed(&stream) {
+        let _turn = permit.closed_callers.lock().await;
+        yield_now().await;
+    }
     let connection = LocalConnection {
         permit,
         listener,
@@ -92,6 +100,12 @@ pub(super) async fn serve(
             let _ = timeout(UNIDENTIFIED_LIFETIME, rejecting).await;
         }
     }
+}
+
+/// Whether the client has sent its FIN.
+pub(super) fn has_closed(stream: &TcpStream) -> bool {
+    let mut closed = [PollFd::new(stream, PollFlags::RDHUP)];
+    poll(&mut closed, Some(&Timespec::default())) == Ok(1)
 }
 
 /// Whether this client of the listener at `bound` speaks HTTP.
@@ -149,6 +163,14 @@ fn tcp_cluster(worker: &Worker, service: &DialledService) -> Option<Arc<Cluster>
     let routing = worker.routing();
     let port = service.port(&routing.config.services).ok()?;
     (port.protocol == ServiceProtocol::Tcp).then(|| port.outbound.clone())
+}
+
+fn tcp_callee(worker: &Worker, service: &DialledService) -> Option<TcpCallee> {
+    tcp_cluster(worker, service).map(|_| TcpCallee {
+        config: worker.routing().config.clone(),
+        service: service.callee.service.clone(),
+        port: service.number,
+    })
 }
 
 /// An accepted connection, before its protocol starts.

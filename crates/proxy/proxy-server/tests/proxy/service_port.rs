@@ -12,7 +12,7 @@ use http::Request;
 use mesh_report::report::FailureQuery;
 use proxy_config::Address;
 use proxy_config::compiled::{DiscoveryTarget, Endpoint, ResourceName};
-use proxy_server::{Callers, HostedInstance, Identified, ProxyOptions, ServiceOptions};
+use proxy_server::{Callers, HostedInstance, Identified, ProxyOptions, ServiceOptions, TcpCallee};
 use testkit::eventually;
 use tls::Session;
 use tls::service::testing::TestCa;
@@ -51,7 +51,12 @@ struct Host {
 struct NoLocalCallers;
 
 impl Callers for NoLocalCallers {
-    fn identify(&self, _: SocketAddr, _: SocketAddr) -> BoxFuture<'_, Result<Identified, String>> {
+    fn identify(
+        &self,
+        _: SocketAddr,
+        _: SocketAddr,
+        _: Option<TcpCallee>,
+    ) -> BoxFuture<'_, Result<Identified, String>> {
         Box::pin(async { Err("there are no local callers".to_owned()) })
     }
 }

@@ -13,7 +13,7 @@ use proxy_config::compiled::{
 use proxy_config::{Address, Registration};
 use proxy_server::{
     CallerNetwork, Callers, HostedInstance, Identified, ProxyOptions, ServiceListeners,
-    ServiceOptions,
+    ServiceOptions, TcpCallee,
 };
 use testkit::eventually;
 use tls::service::ServiceId;
@@ -62,7 +62,12 @@ impl Web {
 }
 
 impl Callers for Web {
-    fn identify(&self, _: SocketAddr, _: SocketAddr) -> BoxFuture<'_, Result<Identified, String>> {
+    fn identify(
+        &self,
+        _: SocketAddr,
+        _: SocketAddr,
+        _: Option<TcpCallee>,
+    ) -> BoxFuture<'_, Result<Identified, String>> {
         let (service, revoked) = (name("web"), self.revoked.lock().subscribe());
         let is_revoked = *revoked.borrow();
         Box::pin(std::future::ready(match is_revoked {

@@ -41,7 +41,20 @@ pub struct PortOwner {
     /// The instance's user.
     pub uid: u32,
     /// Returns the user that listens at an address, without blocking.
-    pub look_up: fn(SocketAddr) -> Option<u32>,
+    pub of_listener: fn(SocketAddr) -> Option<u32>,
+    /// Returns the user that has accepted the connection to the first address from the second.
+    pub of_accepted: fn(SocketAddr, SocketAddr) -> Option<u32>,
+}
+
+impl PortOwner {
+    pub(super) fn listens(self, address: SocketAddr) -> bool {
+        (self.of_listener)(address) == Some(self.uid)
+    }
+
+    /// Whether a new connection has reached this user, who may have stopped listening since.
+    pub(super) fn serves(self, address: SocketAddr, client: SocketAddr) -> bool {
+        self.listens(address) || (self.of_accepted)(address, client) == Some(self.uid)
+    }
 }
 
 /// The port, or `None` for a Unix socket, and a serial number.

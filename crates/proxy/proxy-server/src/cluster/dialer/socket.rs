@@ -8,6 +8,7 @@ use std::os::fd::OwnedFd;
 use futures_util::future::BoxFuture;
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::IpBindAddressNoPort;
+use proxy_client::socket_for;
 use socket2::Socket;
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -44,7 +45,7 @@ impl InstanceSocket {
 
 /// Connects to an IPv4 loopback address, from one that is not localhost.
 pub(super) async fn connect_masked(address: SocketAddr) -> io::Result<TcpStream> {
-    let socket = TcpSocket::new_v4()?;
+    let socket = socket_for(address)?;
     // Otherwise all instances would share one range of source ports.
     setsockopt(&socket, IpBindAddressNoPort, &true)?;
     socket.bind((LOOPBACK_SOURCE, 0).into())?;

@@ -5,9 +5,9 @@ use proxy_config::compiled::workload_ip;
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, UnixListener};
 
-use super::claims::PortOwner;
 use super::socket::InstanceSocket;
 use super::*;
+use std::sync::atomic::AtomicBool;
 
 fn claim(namespace: &str, address: SocketAddr) -> AddressClaim {
     AddressClaim {
@@ -135,12 +135,39 @@ async fn a_port_that_another_user_has_bound_is_not_dialled() {
         let _guard = local.claim(AddressClaim {
             owner: Some(PortOwner {
                 uid,
-                look_up: |_| Some(1000),
+                of_listener: |_| Some(1000),
+                of_accepted: |_, _| None,
             }),
             ..claim("shop", address)
         });
         assert_eq!(dialer.connect(address, None).await.is_ok(), is_dialled);
     }
+}
+
+#[tokio::test]
+async fn a_port_that_changes_its_user_during_the_connect_gets_no_data() {
+    static IS_TAKEN: AtomicBool = AtomicBool::new(false);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (local, address) = (LocalDialer::default(), listener.local_addr().unwrap());
+    let dialer = local.for_cluster("shop/local:db");
+    let connect = async |of_accepted| {
+        IS_TAKEN.store(false, Ordering::Relaxed);
+        let _guard = local.claim(AddressClaim {
+            owner: Some(PortOwner {
+                uid: 1000,
+                of_listener: |_| Some(1000 + u32::from(IS_TAKEN.swap(true, Ordering::Relaxed))),
+                of_accepted,
+            }),
+            ..claim("shop", address)
+        });
+        dialer.connect(address, None).await.is_ok()
+    };
+    assert!(!connect(|_, _| Some(1001)).await);
+    assert!(!connect(|_, _| None).await);
+    assert!(
+        connect(|_, _| Some(1000)).await,
+        "the instance had accepted it"
+    );
 }
 
 #[test]
