@@ -7,6 +7,7 @@ pub(crate) mod clock;
 pub(crate) mod io;
 pub(crate) mod properties;
 pub(crate) mod proxy_protocol;
+pub(crate) mod relay;
 pub(crate) mod reserved;
 pub(crate) mod tcp_state;
 pub(crate) mod timer;

@@ -1,14 +1,10 @@
 //! The TCP proxy: relays bytes between a downstream and an upstream connection.
-//!
-//! Half-close is supported: when one direction ends, that is forwarded and the other direction
-//! stays open.
 
-mod copy;
+pub(super) mod copy;
 pub(crate) mod forwarded;
 mod link;
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
@@ -20,7 +16,7 @@ use rand::RngExt as _;
 use tls::{Negotiated, PeerIdentity, Session};
 use tokio::time::Instant;
 
-use self::copy::{copy, copy_from_client, discard};
+use self::copy::ByteCopy;
 use self::link::{Dialer, Link};
 use crate::cluster::{ConnectionScope, Endpoint, Upstream};
 use crate::context::{ActiveListener, ConnectionPermit, Worker, WorkerListener};
@@ -29,8 +25,9 @@ use crate::downstream::passthrough::{UNRECOGNIZED_NAME, route};
 use crate::downstream::report::Opening;
 use crate::downstream::sample;
 use crate::net::byte_stream::{ByteSink, ByteSource};
-use crate::net::io::{CopyError, Reader, Stream, Writer, reset};
+use crate::net::io::{Reader, Stream, Writer, reset};
 use crate::net::proxy_protocol::AddressPair;
+use crate::net::relay::Relay;
 use crate::net::timer::{Progress, Timer, earlier};
 use crate::sample::shape::Shape;
 use crate::sample::{Hold, Observed};
@@ -42,8 +39,6 @@ use crate::stats::signal::Signal;
 
 /// The timeout for sending a TLS alert to a client that cannot be routed.
 const ALERT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a client has to receive the data that precedes a reset.
-const RESET_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What sets a local service's connection apart from one to an edge listener.
 pub(crate) struct ServiceCall {
@@ -263,22 +258,19 @@ struct Peer<'a, R, W> {
 }
 
 /// How a relay ended.
-#[derive(PartialEq)]
 struct RelayOutcome {
     /// `None` if both sides closed cleanly.
     flag: Option<ResponseFlag>,
-    /// The client aborted before it had sent all its data.
-    is_truncated: bool,
-    /// The upstream aborted before it had sent all its data.
-    is_upstream_aborted: bool,
+    resets_upstream: bool,
+    resets_client: bool,
 }
 
 impl RelayOutcome {
     /// The endpoint turned unhealthy.
     const UNHEALTHY: Self = Self {
         flag: Some(ResponseFlag::NoHealthyUpstream),
-        is_truncated: true,
-        is_upstream_aborted: true,
+        resets_upstream: true,
+        resets_client: true,
     };
 }
 
@@ -332,22 +324,13 @@ impl TcpProxy<'_> {
             () = upstream.session_closed(&endpoint) => RelayOutcome::UNHEALTHY,
             outcome = self.relay_link(&mut reader, &mut writer, &mut link, upstream, timer) => outcome,
         };
-        // Reset the upstream, so that it does not take truncated input for complete. A Cluster's
-        // client is reset only by `close_sessions`, so that it receives the bytes in transit. A
-        // Service's is, as it would be on a direct connection, but only after those bytes.
         match link {
-            Link::Socket(connection) if outcome == RelayOutcome::UNHEALTHY => {
-                connection.reset();
-                reset(reader, writer);
-            }
-            Link::Socket(connection) if outcome.is_truncated => connection.reset(),
-            Link::Tunnel { tunnel, .. } if outcome.is_truncated => tunnel.reset(),
-            Link::Tunnel { .. } if outcome.is_upstream_aborted => {
-                let deadline = Instant::now() + RESET_TIMEOUT;
-                let _ = timer.until(|| Some(deadline), writer.wait_sent()).await;
-                reset(reader, writer);
-            }
+            Link::Socket(connection) if outcome.resets_upstream => connection.reset(),
+            Link::Tunnel { tunnel, .. } if outcome.resets_upstream => tunnel.reset(),
             link => drop(link),
+        }
+        if outcome.resets_client {
+            reset(reader, writer);
         }
         upstream.wake_one();
         outcome.flag
@@ -423,41 +406,28 @@ impl TcpProxy<'_> {
 
         let progress = Progress::new(Instant::now());
         let drain_deadline = Cell::new(None);
-        let (sent_all, write_error) = (Cell::new(false), Cell::new(None));
-        let to_upstream = async {
-            let count = |bytes| self.record.add_received(bytes);
-            match copy_from_client(client.source, upstream.sink, &progress, count).await {
-                Ok(()) => sent_all.set(true),
-                // The upstream has stopped reading, but may have sent an error that the client
-                // should get.
-                Err(CopyError::Write(_)) => write_error.set(Some(UpstreamTermination)),
-                Err(CopyError::Read(_)) => return Err(DownstreamTermination),
-            }
-            Ok(())
+        let relay = match self.call {
+            Some(_) => Relay::lingering(),
+            None => Relay::default(),
         };
-        let to_client = async {
-            let count = |bytes| self.record.add_sent(bytes);
-            let copied = copy(upstream.source, client.sink, &progress, count).await;
-            // A caller that has sent and closed refuses the response. Aborting the tunnel now would
-            // discard what it has sent.
-            if let Err(CopyError::Write(ErrorKind::BrokenPipe | ErrorKind::NotConnected)) = copied
-                && self.call.is_some()
-                && Box::pin(discard(upstream.source)).await
-            {
-                write_error.set(Some(DownstreamTermination));
-                return Ok(());
-            }
-            copied.map_err(|error| match error {
-                CopyError::Read(_) => UpstreamTermination,
-                CopyError::Write(_) => DownstreamTermination,
-            })
+        let mut to_upstream = ByteCopy {
+            source: client.source,
+            sink: upstream.sink,
+            is_from_client: true,
+            on_copied: |bytes| self.record.add_received(bytes),
         };
-        let both = pin!(futures_util::future::try_join(to_upstream, to_client));
+        let mut to_client = ByteCopy {
+            source: upstream.source,
+            sink: client.sink,
+            is_from_client: false,
+            on_copied: |bytes| self.record.add_sent(bytes),
+        };
+        let both = pin!(relay.run(&mut to_upstream, &mut to_client, &progress));
         let both = pin!(async {
             let tracking =
                 track_drain_deadline(self.worker, self.listener, cluster, &drain_deadline);
             tokio::select! {
-                ended = both => ended,
+                () = both => {}
                 never = tracking => match never {},
             }
         });
@@ -465,18 +435,18 @@ impl TcpProxy<'_> {
         let deadline = || earlier(idle_deadline(), drain_deadline.get());
         let ended = timer.until(deadline, both).await;
 
-        let is_aborted = matches!(ended, Ok(Err(DownstreamTermination)));
         let has_passed = |end| end <= Instant::now();
-        let flag = match ended {
-            Ok(Ok(_)) => write_error.get(),
-            Ok(Err(flag)) => Some(flag),
-            Err(_) if drain_deadline.get().is_some_and(has_passed) => Some(DrainTimeout),
-            Err(_) => Some(ResponseFlag::StreamIdleTimeout),
+        let flag = match (relay.first_failure(), ended) {
+            (Some(failure), _) if failure.is_client => Some(DownstreamTermination),
+            (Some(_), _) => Some(UpstreamTermination),
+            (None, Ok(())) => None,
+            (None, Err(_)) if drain_deadline.get().is_some_and(has_passed) => Some(DrainTimeout),
+            (None, Err(_)) => Some(ResponseFlag::StreamIdleTimeout),
         };
         RelayOutcome {
             flag,
-            is_truncated: is_aborted && !sent_all.get(),
-            is_upstream_aborted: matches!(ended, Ok(Err(UpstreamTermination))),
+            resets_upstream: relay.client.is_aborted(),
+            resets_client: relay.upstream.is_aborted(),
         }
     }
 }

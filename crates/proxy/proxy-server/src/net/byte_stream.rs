@@ -26,6 +26,9 @@ pub(crate) trait ByteSink {
     /// Ends this direction. The other one stays open.
     async fn half_close(&mut self) -> io::Result<()>;
 
+    /// Waits until nothing is left that a reset would discard.
+    async fn drain(&mut self);
+
     /// The socket, if this is one.
     fn writer(&self) -> Option<&Writer> {
         None
@@ -61,5 +64,9 @@ impl ByteSink for Writer {
 
     async fn half_close(&mut self) -> io::Result<()> {
         self.shutdown().await
+    }
+
+    fn drain(&mut self) -> impl Future<Output = ()> {
+        self.wait_sent()
     }
 }

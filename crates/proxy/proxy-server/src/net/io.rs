@@ -15,9 +15,6 @@ mod unsent;
 mod writer;
 
 use std::rc::Rc;
-use std::time::Duration;
-
-use socket2::SockRef;
 
 use self::batch::Member;
 use self::socket::Socket;
@@ -74,6 +71,6 @@ pub(crate) fn reunite(mut reader: Reader, mut writer: Writer) -> Stream {
 /// Closes a connection with a TCP reset, so that the peer does not take a truncated message for a
 /// complete one.
 pub(crate) fn reset(reader: Reader, mut writer: Writer) {
-    writer.shuts_down_on_drop = false;
-    let _ = SockRef::from(&*reader.socket.tcp()).set_linger(Some(Duration::ZERO));
+    writer.abort();
+    drop(reader);
 }

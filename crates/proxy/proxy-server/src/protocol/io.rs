@@ -83,6 +83,12 @@ pub(crate) trait BodySink {
     /// Treats everything that follows as tunnel data.
     fn upgrade(&mut self);
 
+    /// Waits until a tunnel holds no data that a reset would discard.
+    async fn drain(&mut self) {}
+
+    /// Makes the connection end with a reset. A stream that is dropped before its end always does.
+    fn abort(&mut self) {}
+
     /// Ready when the peer accepts no more data. Poll this while waiting for data to send.
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 }

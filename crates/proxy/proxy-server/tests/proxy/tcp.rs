@@ -1,5 +1,6 @@
 //! TCP listeners: relaying, half-close, failover and draining.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -86,7 +87,7 @@ fn abort(stream: TcpStream) {
 }
 
 #[tokio::test(flavor = "local", start_paused = true)]
-async fn a_reset_is_logged_for_its_side_and_forwarded_to_the_upstream() {
+async fn a_reset_is_logged_for_its_side_and_forwarded_to_the_other() {
     let (sender, mut ends) = mpsc::channel(1);
     let backend = Backend::raw(move |mut stream, number| {
         let sender = sender.clone();
@@ -116,7 +117,8 @@ async fn a_reset_is_logged_for_its_side_and_forwarded_to_the_upstream() {
     client.write_all(b"x").await.unwrap();
     let mut received = Vec::new();
     let read = timeout(TIMEOUT, client.read_to_end(&mut received)).await;
-    read.expect("the end of the stream in time").unwrap();
+    let end = read.expect("the end of the stream in time");
+    assert_eq!(end.unwrap_err().kind(), ErrorKind::ConnectionReset);
     // The client receives everything that the upstream sent.
     assert_eq!(received, b"x");
     eventually("a line", || proxy.log.lines().len() == 2).await;

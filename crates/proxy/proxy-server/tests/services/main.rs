@@ -3,6 +3,8 @@
 // Test helpers may panic like tests do, but the lint exempts only test functions.
 #![allow(clippy::unwrap_used)]
 
+#[path = "../proxy/endings.rs"]
+mod endings;
 #[path = "../proxy/harness.rs"]
 #[expect(dead_code, reason = "shared with the `proxy` tests")]
 mod harness;

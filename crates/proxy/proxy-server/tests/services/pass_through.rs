@@ -7,7 +7,8 @@ use futures_util::future::BoxFuture;
 use proxy_server::{Egress, EgressError, ProxyOptions, ServiceOptions};
 use tokio::io::AsyncWriteExt as _;
 
-use crate::harness::{Backend, Client, TestProxy, fresh_address, ok};
+use crate::endings::{accepting, assert_ends_are_kept, skip_head};
+use crate::harness::{Backend, Client, TestProxy, connect_tcp, fresh_address, ok};
 use crate::support::{Mesh, SERVICES, connect, expect, get, greeter, listeners, service_options};
 
 /// Resolves `outside.test` to an address that refuses connections, and then to the test's server.
@@ -83,6 +84,20 @@ async fn a_tunnel_keeps_half_close() {
     client.stream.shutdown().await.unwrap();
     expect(&mut client, " bye").await;
     assert!(client.is_closed_cleanly().await);
+}
+
+#[tokio::test]
+async fn a_tunnel_passes_on_a_reset_after_its_data() {
+    let (server, mut accepted) = accepting().await;
+    let (proxy, _) = proxy_to(&server).await;
+    assert_ends_are_kept(async || {
+        let mut client = connect_tcp(listeners(&proxy).proxy_port.unwrap()).await;
+        let request = connect("outside.test:443");
+        client.write_all(request.as_bytes()).await.unwrap();
+        skip_head(&mut client).await;
+        (client, accepted.recv().await.unwrap())
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -10,18 +10,19 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::try_join;
 use http::{Method, StatusCode, Version};
 use http_head::Token;
 use proxy_config::compiled::HttpOptions;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
+use crate::downstream::tcp::copy::ByteCopy;
 use crate::http::reply::{OutboundError, ReplyReason};
 use crate::http::request::connection::ConnectionInfo;
 use crate::http::request::record::RequestRecord;
 use crate::http::request::report::report_tunnel;
 use crate::net::io::{Reader, Stream, Writer, reset};
+use crate::net::relay::Relay;
 use crate::net::timer::{Progress, Timer, earlier};
 use crate::protocol::fields::FieldSink as _;
 use crate::protocol::hop_by_hop::{ConnectionOption, is_hop_by_hop, named_by_connection};
@@ -68,6 +69,13 @@ struct Side<'a> {
     writer: &'a mut Writer,
 }
 
+/// The bytes that a tunnel has received from the client, and sent to it.
+#[derive(Default)]
+struct Tunnelled {
+    received: Cell<u64>,
+    sent: Cell<u64>,
+}
+
 /// Why a transfer ended early.
 enum Failure {
     ClientGone,
@@ -106,12 +114,15 @@ impl PassThrough<'_> {
         let opened = timer.until(deadline, self.open()).await;
         let stream = opened.unwrap_or(Err(ReplyReason::ConnectTimeout))?;
         let (mut origin_reader, mut origin_writer) = Stream::from(stream).split();
-        let client = Side { reader, writer };
+        let client = Side {
+            reader,
+            writer: &mut *writer,
+        };
         let origin = Side {
             reader: &mut origin_reader,
             writer: &mut origin_writer,
         };
-        let progress = Progress::new(Instant::now());
+        let (progress, tunnelled) = (Progress::new(Instant::now()), Tunnelled::default());
         let deadline = || {
             earlier(
                 Some(progress.deadline(IDLE_TIMEOUT)),
@@ -122,13 +133,14 @@ impl PassThrough<'_> {
             if self.head.method == Method::CONNECT {
                 record.status = StatusCode::OK.as_u16();
                 report_tunnel(record, self.connection);
-                return tunnel(client, origin, &progress).await;
+                return tunnel(client, origin, &progress, &tunnelled).await;
             }
             self.exchange(client, origin, framing, &progress, record)
                 .await
         };
         let ended = timer.until(deadline, Box::pin(transfer)).await;
-        record.bytes_received = origin_writer.body_bytes;
+        record.bytes_received = origin_writer.body_bytes + tunnelled.received.get();
+        writer.body_bytes += tunnelled.sent.get();
         let expired = match listener.is_draining() {
             true => ReplyReason::Drained,
             false => ReplyReason::ResponseTimeout,
@@ -274,25 +286,35 @@ impl PassThrough<'_> {
 }
 
 /// Accepts `CONNECT`, and copies both directions until each has ended.
-async fn tunnel(client: Side<'_>, origin: Side<'_>, progress: &Progress) -> Result<(), Failure> {
-    let upload = async {
-        let mut source = Http1BodyReader::new(client.reader, Framing::UntilClose);
-        let mut sink = Http1BodyWriter::new(origin.writer, Framing::UntilClose);
-        source.upgrade();
-        sink.upgrade();
-        match copy(&mut source, sink, progress).await {
-            Err(CopyError::Read(_)) => Err(Failure::ClientGone),
-            // The client still gets what the origin has sent.
-            Ok(()) | Err(CopyError::Write) => Ok(()),
-        }
+async fn tunnel(
+    client: Side<'_>,
+    origin: Side<'_>,
+    progress: &Progress,
+    tunnelled: &Tunnelled,
+) -> Result<(), Failure> {
+    let mut head = (client.writer).start_tunnel(&ResponseHead::default(), Upgrade::Connect);
+    head.flush().await.map_err(|_| Failure::ClientGone)?;
+    let relay = Relay::default();
+    let mut upload = ByteCopy {
+        source: client.reader,
+        sink: origin.writer,
+        is_from_client: true,
+        on_copied: |bytes| tunnelled.received.update(|total| total + bytes),
     };
-    let download = async {
-        let mut source = Http1BodyReader::new(origin.reader, Framing::UntilClose);
-        source.upgrade();
-        let sink = (client.writer).start_tunnel(&ResponseHead::default(), Upgrade::Connect);
-        (copy(&mut source, sink, progress).await).map_err(download_failure)
+    let mut download = ByteCopy {
+        source: origin.reader,
+        sink: client.writer,
+        is_from_client: false,
+        on_copied: |bytes| tunnelled.sent.update(|total| total + bytes),
     };
-    try_join(download, upload).await.map(drop)
+    relay.run(&mut upload, &mut download, progress).await;
+    if relay.upstream.is_aborted() {
+        Err(Failure::Other(ReplyReason::UpstreamClosed))
+    } else if relay.client.is_aborted() {
+        Err(Failure::ClientGone)
+    } else {
+        Ok(())
+    }
 }
 
 fn download_failure(error: CopyError) -> Failure {

@@ -1,79 +1,61 @@
 //! One direction of a relayed TCP connection.
 
 use std::io::{self, ErrorKind};
-use std::time::Duration;
-
-use tokio::time::timeout;
 
 use crate::net::byte_stream::{ByteSink, ByteSource};
 use crate::net::io::CopyError;
+use crate::net::relay::Direction;
 use crate::net::timer::Progress;
 
 /// Smaller messages are cheaper to copy than to splice.
 const SPLICE_BYTES_MIN: usize = 8 * 1024;
 
-/// The limits of [`discard`], after which a sender learns that its peer is gone.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
-const DISCARD_BYTES_MAX: usize = 1 << 20;
-
-/// Drops what arrives. Returns whether it ended cleanly within the limits.
-pub(super) async fn discard(from: &mut impl ByteSource) -> bool {
-    let discarding = async {
-        let mut total = 0;
-        while total < DISCARD_BYTES_MAX {
-            match from.peek().await {
-                Ok([]) => return true,
-                Ok(data) => total += data.len(),
-                Err(_) => break,
-            }
-            from.consume();
-        }
-        false
-    };
-    timeout(DISCARD_TIMEOUT, discarding).await == Ok(true)
+/// A direction between two byte streams.
+pub(crate) struct ByteCopy<'a, R, W, F> {
+    pub(crate) source: &'a mut R,
+    pub(crate) sink: &'a mut W,
+    /// A client's TLS close without `close_notify`, which is common, is a half-close too.
+    pub(crate) is_from_client: bool,
+    pub(crate) on_copied: F,
 }
 
-/// Copies one direction until it ends, then shuts down the writer.
-pub(super) async fn copy(
-    from: &mut impl ByteSource,
-    to: &mut impl ByteSink,
-    progress: &Progress,
-    on_copied: impl Fn(u64),
-) -> Result<(), CopyError> {
-    let write_error = |error: io::Error| CopyError::Write(error.kind());
-    loop {
-        let data = from.peek().await.map_err(CopyError::read)?;
-        let mut count = data.len();
-        if count == 0 {
-            return to.half_close().await.map_err(write_error);
-        }
-        progress.mark();
-        to.write(data).await.map_err(write_error)?;
-        from.consume();
-        progress.mark();
-        on_copied(count as u64);
-        while count >= SPLICE_BYTES_MIN
-            && let Some((reader, writer)) = from.reader().zip(to.writer())
-        {
-            count = reader.splice(writer).await?;
+impl<R: ByteSource, W: ByteSink, F: Fn(u64)> Direction for ByteCopy<'_, R, W, F> {
+    async fn copy(&mut self, progress: &Progress) -> Result<(), CopyError> {
+        loop {
+            let data = match self.source.peek().await.map_err(CopyError::read) {
+                Ok([]) => return Ok(()),
+                Err(CopyError::Read(ErrorKind::UnexpectedEof)) if self.is_from_client => {
+                    return Ok(());
+                }
+                data => data?,
+            };
+            let mut count = data.len();
             progress.mark();
-            on_copied(count as u64);
+            self.sink.write(data).await.map_err(CopyError::write)?;
+            self.source.consume();
+            progress.mark();
+            (self.on_copied)(count as u64);
+            while count >= SPLICE_BYTES_MIN
+                && let Some((reader, writer)) = self.source.reader().zip(self.sink.writer())
+            {
+                count = reader.splice(writer).await?;
+                progress.mark();
+                (self.on_copied)(count as u64);
+            }
         }
     }
-}
 
-/// Like [`copy`], but a TLS close without `close_notify`, which is common, is a half-close too.
-pub(super) async fn copy_from_client(
-    from: &mut impl ByteSource,
-    to: &mut impl ByteSink,
-    progress: &Progress,
-    on_copied: impl Fn(u64),
-) -> Result<(), CopyError> {
-    match copy(from, to, progress, on_copied).await {
-        Err(CopyError::Read(ErrorKind::UnexpectedEof)) => {
-            let closed = to.half_close().await;
-            closed.map_err(|error| CopyError::Write(error.kind()))
-        }
-        copied => copied,
+    fn half_close(&mut self) -> impl Future<Output = io::Result<()>> {
+        self.sink.half_close()
+    }
+
+    fn drain(&mut self) -> impl Future<Output = ()> {
+        self.sink.drain()
+    }
+
+    async fn discard(&mut self) -> Option<usize> {
+        let count = self.source.peek().await.ok()?.len();
+        self.source.consume();
+        (count > 0).then_some(count)
     }
 }

@@ -320,6 +320,12 @@ impl<S: BodySink> BodySink for Sink<'_, S> {
         }
     }
 
+    async fn drain(&mut self) {
+        if let Self::Direct(sink) = self {
+            sink.drain().await;
+        }
+    }
+
     fn upgrade(&mut self) {
         if let Self::Direct(sink) = self {
             sink.upgrade();

@@ -1,15 +1,14 @@
 //! The tunnel after an upgrade or a CONNECT: relays bytes until both directions are closed.
 //!
-//! A half-close is passed on while the other direction continues. The bytes are never inspected.
+//! The bytes are never inspected.
 
 mod route_watch;
 
 use std::cell::Cell;
+use std::io::{self, ErrorKind};
 use std::pin::pin;
 
-use futures_util::future::try_join;
 use http::{StatusCode, Version};
-use tokio::task::yield_now;
 
 use self::route_watch::RouteWatch;
 use super::exchange::Exchange;
@@ -21,7 +20,8 @@ use crate::http::reply::ReplyReason;
 use crate::http::request::deadlines::{Timeout, earliest, within};
 use crate::http::request::record::MAX_STREAM_DURATION_EXPIRED;
 use crate::http::request::report::report_tunnel;
-use crate::http::request::upload_state::UploadState;
+use crate::net::io::CopyError;
+use crate::net::relay::{Direction, Relay};
 use crate::net::timer::Progress;
 use crate::protocol::hop_by_hop::ConnectionOption;
 use crate::protocol::io::{BodySink, BodySource, RequestBody, ResponseReader, ResponseWriter};
@@ -56,6 +56,7 @@ pub(super) async fn tunnel<W: ResponseWriter>(
     let watch = RouteWatch::new(context, &request.upstream.configured, handshake.upgrade);
     let deadline = || earliest([context.deadlines.tunnel(), watch.deadline()]);
     let endpoint = &request.upstream.endpoints[exchange.endpoint];
+    let relay = Relay::default();
     let ended = {
         let client = &mut *exchange.client;
         let mut to_client = client
@@ -64,23 +65,30 @@ pub(super) async fn tunnel<W: ResponseWriter>(
         // A tunnel may last for days.
         *client.response = ResponseHead::default();
         let mut from_upstream = reader.tunnel();
-        let relaying = pin!(relay_both(
-            from_client,
-            to_upstream,
-            &mut from_upstream,
-            &mut to_client,
-            context.upload,
-        ));
+        let mut up = BodyCopy {
+            source: from_client,
+            sink: &mut *to_upstream,
+            copied: &context.upload.received,
+        };
+        let mut down = BodyCopy {
+            source: &mut from_upstream,
+            sink: &mut to_client,
+            copied: &Cell::new(0),
+        };
+        let relaying = pin!(relay.run(&mut up, &mut down, &context.upload.progress));
         let work = pin!(async {
             tokio::select! {
                 biased;
                 () = request.upstream.session_closed(endpoint) => None,
-                ended = relaying => Some(ended),
+                () = relaying => Some(outcome(&relay)),
                 never = watch.run() => match never {},
             }
         });
         within(client.timer, deadline, work).await
     };
+    if relay.client.is_aborted() {
+        to_upstream.abort();
+    }
     exchange.finish();
     let Some(ended) = ended.transpose() else {
         let details = "the endpoint turned unhealthy";
@@ -173,84 +181,66 @@ enum Delivered {
     Part,
 }
 
-/// Relays both directions until both are closed, or one side fails.
-async fn relay_both(
-    from_client: &mut impl BodySource,
-    to_upstream: &mut impl BodySink,
-    from_upstream: &mut impl BodySource,
-    to_client: &mut impl BodySink,
-    state: &UploadState,
-) -> Result<Delivered, RelayError> {
-    let (client_closed, upstream_closed) = (Cell::new(false), Cell::new(false));
-    let progress = &state.progress;
-    let up = async {
-        match copy(from_client, to_upstream, progress, &state.received).await {
-            Ok(()) => {
-                client_closed.set(true);
-                state.is_delivered.set(true);
-            }
-            // The upstream has finished, and the client has been sent everything.
-            Err(_) if upstream_closed.get() => {}
-            Err(Side::Source) => return Err(RelayError::Client),
-            // Keep reading from the upstream, which may have sent an explanation.
-            Err(Side::Sink) => return Ok(Delivered::Part),
-        }
-        Ok(Delivered::All)
-    };
-    let down = async {
-        match copy(from_upstream, to_client, progress, &Cell::new(0)).await {
-            Ok(()) => upstream_closed.set(true),
-            // The client has finished, and is not waiting for more.
-            Err(Side::Sink) if client_closed.get() => {}
-            Err(Side::Sink) => return Err(RelayError::Client),
-            Err(Side::Source) => {
-                // Let the connection write the upstream's last bytes. Resetting the client's stream
-                // now would discard them.
-                yield_now().await;
-                return Err(RelayError::Upstream);
-            }
-        }
-        Ok(())
-    };
-    try_join(up, down).await.map(|(delivered, ())| delivered)
+fn outcome(relay: &Relay) -> Result<Delivered, RelayError> {
+    match relay.first_failure() {
+        // A side that has finished need not wait for the other one.
+        Some(failure) if failure.is_client && !failure.is_late => Err(RelayError::Client),
+        _ if relay.upstream.is_aborted() => Err(RelayError::Upstream),
+        Some(failure) if !failure.is_late => Ok(Delivered::Part),
+        _ => Ok(Delivered::All),
+    }
 }
 
-/// The side of one direction that failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Side {
-    Source,
-    Sink,
+/// One direction of a tunnel.
+struct BodyCopy<'a, R, W> {
+    source: &'a mut R,
+    sink: &'a mut W,
+    /// Counts the bytes.
+    copied: &'a Cell<u64>,
 }
 
-/// Copies one direction to its end, and then closes the sink. Adds the bytes to `copied`.
-async fn copy(
-    source: &mut impl BodySource,
-    sink: &mut impl BodySink,
-    progress: &Progress,
-    copied: &Cell<u64>,
-) -> Result<(), Side> {
-    loop {
-        match source.step() {
-            Ok(Step::Data(count)) => {
-                copied.update(|total| total + count as u64);
-                sink.forward(source, count).await.map_err(|_| Side::Sink)?;
-                progress.mark();
-            }
-            Ok(Step::Pending) => {
-                sink.flush().await.map_err(|_| Side::Sink)?;
-                let waited = wait_for_data(source, sink, progress).await;
-                waited.map_err(|error| match error {
-                    RelayError::Upstream | RelayError::UpstreamReset => Side::Source,
-                    RelayError::Client => Side::Sink,
-                })?;
-            }
-            Ok(Step::End) => break,
-            Err(_) => {
-                // Data that preceded the error may still be buffered.
-                let _ = sink.flush().await;
-                return Err(Side::Source);
+impl<R: BodySource, W: BodySink> Direction for BodyCopy<'_, R, W> {
+    async fn copy(&mut self, progress: &Progress) -> Result<(), CopyError> {
+        const RESET: CopyError = CopyError::Read(ErrorKind::ConnectionReset);
+        loop {
+            match self.source.step().map_err(|_| RESET)? {
+                Step::Data(count) => {
+                    self.copied.update(|total| total + count as u64);
+                    let sent = self.sink.forward(self.source, count).await;
+                    sent.map_err(CopyError::write)?;
+                    progress.mark();
+                }
+                Step::Pending => {
+                    self.sink.flush().await.map_err(CopyError::write)?;
+                    let waited = wait_for_data(self.source, self.sink, progress).await;
+                    waited.map_err(|error| match error {
+                        RelayError::Upstream | RelayError::UpstreamReset => RESET,
+                        RelayError::Client => CopyError::Write(ErrorKind::BrokenPipe),
+                    })?;
+                }
+                Step::End => return Ok(()),
             }
         }
     }
-    sink.finish(None).await.map_err(|_| Side::Sink)
+
+    fn half_close(&mut self) -> impl Future<Output = io::Result<()>> {
+        self.sink.finish(None)
+    }
+
+    fn drain(&mut self) -> impl Future<Output = ()> {
+        self.sink.drain()
+    }
+
+    async fn discard(&mut self) -> Option<usize> {
+        loop {
+            match self.source.step().ok()? {
+                Step::Data(count) => {
+                    self.source.consume(count);
+                    return Some(count);
+                }
+                Step::Pending => self.source.fill().await.ok()?,
+                Step::End => return None,
+            }
+        }
+    }
 }

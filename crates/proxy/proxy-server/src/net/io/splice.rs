@@ -33,6 +33,10 @@ impl CopyError {
     pub(crate) fn read(error: io::Error) -> Self {
         Self::Read(error.kind())
     }
+
+    pub(crate) fn write(error: io::Error) -> Self {
+        Self::Write(error.kind())
+    }
 }
 
 impl Reader {

@@ -8,6 +8,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use socket2::SockRef;
 use tokio::io::{AsyncWrite, Interest};
@@ -169,6 +170,12 @@ impl Writer {
                 tls.poll_shutdown(cx)
             }
         })
+    }
+
+    /// Makes the connection end with a reset once both halves are dropped.
+    pub(crate) fn abort(&mut self) {
+        self.shuts_down_on_drop = false;
+        let _ = SockRef::from(&*self.socket.tcp()).set_linger(Some(Duration::ZERO));
     }
 
     /// Sends `close_notify` on an idle TLS connection, if the socket takes it without blocking.

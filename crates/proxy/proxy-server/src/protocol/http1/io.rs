@@ -42,6 +42,8 @@ pub(crate) struct Http1BodyReader<'a> {
     read_size: ReadSize,
     /// Without it, the end of the stream cancels the request.
     half_close: Option<HalfClose>,
+    /// A TLS close without `close_notify`, which is common, ends a client's side of a tunnel.
+    is_client_tunnel: bool,
 }
 
 impl<'a> Http1BodyReader<'a> {
@@ -54,6 +56,7 @@ impl<'a> Http1BodyReader<'a> {
                 _ => ReadSize::Large,
             },
             half_close: None,
+            is_client_tunnel: false,
         }
     }
 
@@ -87,6 +90,9 @@ impl BodySource for Http1BodyReader<'_> {
         match self.reader.fill(self.read_size).await {
             Ok(0) => self.decoder.at_eof(),
             Ok(_) => Ok(()),
+            Err(error) if self.is_client_tunnel && error.kind() == io::ErrorKind::UnexpectedEof => {
+                self.decoder.at_eof()
+            }
             Err(_) => Err(BodyError::Truncated),
         }
     }
@@ -115,6 +121,7 @@ impl BodySource for Http1BodyReader<'_> {
 impl RequestBody for Http1BodyReader<'_> {
     fn upgrade(&mut self) {
         self.switch_to_tunnel();
+        self.is_client_tunnel = true;
     }
 
     fn is_untouched(&self) -> bool {
@@ -231,6 +238,16 @@ impl BodySink for Http1BodyWriter<'_> {
     fn upgrade(&mut self) {
         self.framing = Framing::UntilClose;
         (self.half_closes, self.hands_over_at) = (true, None);
+    }
+
+    async fn drain(&mut self) {
+        if self.flush().await.is_ok() {
+            self.writer.wait_sent().await;
+        }
+    }
+
+    fn abort(&mut self) {
+        self.writer.abort();
     }
 
     fn poll_closed(&mut self, _: &mut Context<'_>) -> Poll<()> {

@@ -6,6 +6,7 @@ use std::{io, mem};
 
 use http_head::HeaderList;
 use http2_proto::{Reason, StreamError};
+use tokio::task::yield_now;
 
 use super::any_stream::AnyStream;
 use crate::protocol::io::{BodySink, BodySource};
@@ -101,6 +102,14 @@ impl BodySink for Http2BodyWriter<'_> {
 
     fn upgrade(&mut self) {
         self.keeps_open = false;
+    }
+
+    async fn drain(&mut self) {
+        match &self.stream {
+            AnyStream::Http2(stream) => poll_fn(|cx| stream.poll_drained(cx)).await,
+            // QUIC does not report what is unsent. This lets the connection send what it can.
+            AnyStream::Http3(_) => yield_now().await,
+        }
     }
 
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {

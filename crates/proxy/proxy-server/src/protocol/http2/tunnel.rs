@@ -104,4 +104,8 @@ impl ByteSink for TunnelSink {
     async fn half_close(&mut self) -> io::Result<()> {
         self.0.finish(None).map_err(closed)
     }
+
+    fn drain(&mut self) -> impl Future<Output = ()> {
+        poll_fn(|cx| self.0.poll_drained(cx))
+    }
 }

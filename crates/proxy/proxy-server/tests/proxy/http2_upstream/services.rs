@@ -12,7 +12,7 @@ use proxy_config::Address;
 use proxy_config::compiled::{
     DiscoveryTarget, Endpoint, EndpointSource, Instance, Labels, ResourceName,
 };
-use proxy_server::{Callers, HostedInstance, Identified, ProxyOptions, ServiceOptions};
+use proxy_server::{Callers, HostedInstance, Identified, ProxyOptions, ServiceOptions, TcpCallee};
 use socket2::SockRef;
 use testkit::eventually;
 use tls::service::testing::TestCa;
@@ -22,6 +22,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use crate::endings::{accepting, assert_ends_are_kept};
 use crate::harness::{
     Backend, Client, Response, TIMEOUT, TestProxy, connect_tcp, fresh_address, read_request,
     wait_for_backpressure,
@@ -65,7 +66,12 @@ struct Nodes {
 struct NoLocalCallers;
 
 impl Callers for NoLocalCallers {
-    fn identify(&self, _: SocketAddr, _: SocketAddr) -> BoxFuture<'_, Result<Identified, String>> {
+    fn identify(
+        &self,
+        _: SocketAddr,
+        _: SocketAddr,
+        _: Option<TcpCallee>,
+    ) -> BoxFuture<'_, Result<Identified, String>> {
         Box::pin(async { Err("there are no local callers".to_owned()) })
     }
 }
@@ -246,16 +252,6 @@ async fn pass(
     }
 }
 
-/// An instance that hands its connections to the test.
-async fn accepting() -> (Backend, mpsc::Receiver<TcpStream>) {
-    let (sender, accepted) = mpsc::channel(16);
-    let backend = Backend::raw(move |stream, _| {
-        let sender = sender.clone();
-        async move { sender.send(stream).await.unwrap() }
-    });
-    (backend.await, accepted)
-}
-
 /// Both ends of a TCP connection to `db`.
 async fn pair(nodes: &Nodes, accepted: &mut mpsc::Receiver<TcpStream>) -> (TcpStream, TcpStream) {
     let client = nodes.connect_to_db().await;
@@ -398,6 +394,14 @@ async fn a_silent_node_loses_a_waiting_get_and_keeps_a_started_response() {
     source.write_all(b"b").await.unwrap();
     assert_eq!(streaming.response().await.text(), "ab");
     assert_eq!(relay.connections(), 1);
+}
+
+#[tokio::test]
+async fn tcp_passes_on_the_data_before_a_reset() {
+    let (mut nodes, (db, mut accepted)) = (Nodes::start().await, accepting().await);
+    nodes.run("db", &[("up", db.address)]).await;
+    nodes.register("db", &[("up", nodes.service_port)]).await;
+    assert_ends_are_kept(async || pair(&nodes, &mut accepted).await).await;
 }
 
 #[tokio::test]

@@ -16,7 +16,6 @@ use crate::protocol::http1::io::{Http1BodyWriter, Http1ResponseReader};
 use crate::protocol::http1::restore_case;
 use crate::protocol::io::{RequestBody, ResponseError, ResponseWriter};
 use crate::protocol::message::{Framing, Upgrade};
-use crate::stats::flags::ResponseFlag;
 
 /// The delivery state of a request, which decides whether it can be sent again.
 #[derive(Debug, Clone, Copy)]
@@ -165,12 +164,7 @@ pub(super) async fn over_tcp<W: ResponseWriter, B: RequestBody>(
     };
     let mut writer = Http1BodyWriter::new(&mut connection.writer, Framing::UntilClose);
     let end = tunnel(exchange, &mut upload.body, &mut reader, &mut writer).await;
-    // The endpoint must not take truncated input for complete.
-    let is_aborted = exchange.record.flag == Some(ResponseFlag::DownstreamTermination);
-    match is_aborted && !exchange.request.context.upload.is_delivered.get() {
-        true => connection.reset(),
-        false => drop(connection),
-    }
+    drop(connection);
     upstream.wake_one();
     let delivery = Delivery {
         is_unsent: true,
