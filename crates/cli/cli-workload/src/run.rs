@@ -9,6 +9,7 @@ pub(crate) mod exec;
 mod exposure;
 mod flags;
 mod isolation;
+mod orphans;
 mod pipes;
 mod probe;
 mod processes;
@@ -58,6 +59,7 @@ const ROOT_REFUSAL: &str = "the command runs as root, so the writers of its name
 pub fn dispatch(arguments: &[OsString]) -> Option<ExitCode> {
     match arguments {
         [name, rest @ ..] if name == exec::PROGRAM_NAME => exec::run(rest),
+        [name, rest @ ..] if name == orphans::PROGRAM_NAME => orphans::run(rest),
         [_, command, ..] if command == "run" => {
             let OnlyRun::Run(run) = OnlyRun::try_parse_from(arguments).ok()?;
             Some(run.run())

@@ -4,7 +4,7 @@
 //! namespace's thread starts the command, which inherits that thread's network, mounts and
 //! capabilities.
 
-mod helper;
+pub mod helper;
 mod mounter;
 mod mounts;
 mod name_files;

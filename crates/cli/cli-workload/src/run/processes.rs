@@ -15,6 +15,8 @@ use super::pipes::Pipes;
 use super::signals::{is_caught, is_ignored};
 use super::wrapper::{self, children_of, is_wrapper};
 
+/// A process that waits for a disk, or that has changed its user, can outlast SIGKILL.
+pub(super) const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a process may take to finish by itself after the last writer of its input has exited.
 const READER_GRACE: Duration = Duration::from_secs(2);
 
@@ -179,7 +181,7 @@ impl Processes {
 }
 
 /// An error means that the process has exited or changed its user, and is ignored.
-fn ask_to_stop(pid: Pid, signal: Signal) {
+pub(super) fn ask_to_stop(pid: Pid, signal: Signal) {
     let _ = kill(pid, signal);
     // A suspended process handles the signal only after it continues.
     let _ = kill(pid, Signal::SIGCONT);

@@ -17,16 +17,15 @@ use super::child::Child;
 use super::exec::Launcher;
 use super::exposure::Exposure;
 use super::flags::Run;
+use super::orphans::OrphanReaper;
 use super::probe::Probe;
-use super::processes::{self, Processes};
+use super::processes::{self, KILL_TIMEOUT, Processes};
 use super::progress::Progress;
 use super::release::Releases;
 use super::session::Event;
 use super::settings::{Follower, Reloadable};
 use super::signals::{DUPLICATE_WINDOW, Received, Signals};
 
-/// A process that waits for a disk, or that has changed its user, can outlast SIGKILL.
-const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How soon a fix ends the wait between two starts.
 const BACK_OFF_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -39,6 +38,7 @@ pub(super) struct Supervisor<'a> {
     settings: &'a mut Follower,
     launcher: Launcher,
     processes: Processes,
+    reaper: Option<OrphanReaper>,
     child: Child,
     /// Set from the command's exit to its next start.
     status: Option<ExitStatus>,
@@ -90,7 +90,11 @@ impl<'a> Supervisor<'a> {
         let releases = Releases::new(run.working_dir.as_deref())?;
         launcher.directory = releases.running();
         settings.release = releases.describe();
+        // A namespace has a reaper of its own.
+        let needs_reaper = run.is_long_running() && !run.isolate;
+        let reaper = needs_reaper.then(|| OrphanReaper::start(&mut launcher, run.stop_timeout));
         let mut supervisor = Self {
+            reaper: reaper.transpose()?,
             processes: Processes::new(run.stop_timeout),
             child: Child::spawn(&launcher, &run.command, run.is_instance())?,
             run,
@@ -108,7 +112,7 @@ impl<'a> Supervisor<'a> {
             check: None,
             is_clearing: false,
         };
-        supervisor.start_probe();
+        supervisor.on_started();
         Ok(supervisor)
     }
 
@@ -207,6 +211,7 @@ impl<'a> Supervisor<'a> {
         }
         self.stop_command().await?;
         self.is_clearing = false;
+        self.reaper.as_ref().inspect(|it| it.set_first(None));
         if let Some(path) = &self.run.unix {
             processes::remove_socket(path);
         }
@@ -251,7 +256,7 @@ impl<'a> Supervisor<'a> {
         self.child.other = other;
         (self.status, self.forwarded) = (None, None);
         self.exposure.restart();
-        self.start_probe();
+        self.on_started();
         self.progress.session.resume();
         Ok(())
     }
@@ -264,7 +269,8 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    fn start_probe(&mut self) {
+    fn on_started(&mut self) {
+        (self.reaper.as_ref()).inspect(|it| it.set_first(Some(self.child.pid)));
         let Some(script) = self.run.probe_command.as_deref() else {
             return;
         };

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 /// Returns the holder's end of the socket. The helper inherits this thread's blocked signals, and
 /// has its own process group, so that it outlives a signal to the holder's.
-pub(super) fn spawn(name: &str, arguments: &[String]) -> io::Result<UnixStream> {
+pub fn spawn(name: &str, arguments: &[String]) -> io::Result<UnixStream> {
     let (own, helpers) = UnixStream::pair()?;
     Command::new("/proc/self/exe")
         .arg0(name)
@@ -23,6 +23,6 @@ pub(super) fn spawn(name: &str, arguments: &[String]) -> io::Result<UnixStream> 
 }
 
 /// Names this process, which `top` would show as `exe`.
-pub(super) fn set_name(name: &str) -> io::Result<()> {
+pub fn set_name(name: &str) -> io::Result<()> {
     Ok(rustix::thread::set_name(&CString::new(name)?)?)
 }

@@ -196,3 +196,30 @@ fn what_outlasts_the_timeout_is_killed_and_reported() {
     let log = std::io::read_to_string(run.process.stderr.take().unwrap()).unwrap();
     assert!(log.contains("--stop-timeout; killing it"), "{log}");
 }
+
+#[test]
+fn a_killed_skein_run_leaves_no_process_of_a_server_or_worker() {
+    let node = FakeNode::new();
+    let server = script_file(&node, "server", SERVER);
+    for (flag, line) in [
+        ("--port=1", "exec SERVER"),
+        ("--port=1", "env -i SERVER; true"),
+        (
+            "--port=1",
+            "exec 3<&0; (setsid SERVER <&3 &); exec sleep 600",
+        ),
+        ("--follow-settings", "SERVER; true"),
+    ] {
+        let script = line.replace("SERVER", &server);
+        let (mut run, _session) = node.start(&[flag, "--stop-timeout=1h"], &script);
+        run.signal(Signal::KILL);
+        assert_eq!(run.line().unwrap(), "term", "{line}");
+        writeln!(run.process.stdin.as_ref().unwrap()).unwrap();
+        assert_eq!((run.line().unwrap(), run.line()), ("saved".into(), None));
+    }
+
+    let script = "trap '' TERM; (setsid sleep 600 &); echo started; sleep 600";
+    let (mut run, _session) = node.start(&["--port=1", "--stop-timeout=100ms"], script);
+    run.signal(Signal::KILL);
+    assert_eq!(run.line(), None, "all that could write have ended");
+}
