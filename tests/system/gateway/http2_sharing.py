@@ -235,7 +235,9 @@ def check_recycling(box: Sandbox, edge: str, ports: Ports) -> None:
 
     def upload(method: str, cluster: str, number: int) -> int:
         # A reload closes idle HTTP/1.1 connections without notice, after which a POST is not safe to resend.
-        if number % 500 == 250 and (method, cluster) != ("POST", "h1"):
+        # Only a few reloads reset a shared connection while Skein writes to it.
+        period = 60 if cluster == "h2" else 500
+        if number % period == period // 2 and (method, cluster) != ("POST", "h1"):
             nginx.send_signal(signal.SIGHUP)
         return request(f"http://{edge}/{cluster}/{method}/{number}", method, UPLOAD).status
 
