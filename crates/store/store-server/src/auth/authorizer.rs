@@ -172,6 +172,9 @@ impl Authorizer {
                 verified.ok_or_else(errors::auth_failed)?
             }
         };
+        if let Caller::User { name, .. } = &caller {
+            rpc::identify_client(name);
+        }
         let _token = self.hold_token(headers);
         head.extensions.insert(LoggedIn(caller.clone()));
         Ok(Login { caller, _token })
@@ -254,10 +257,11 @@ impl Authorizer {
                 Some(LoggedIn(caller)) => caller.clone(),
                 None => self.authenticate(requirement, image.auth(), token, extensions.get())?,
             };
-            if let (Some(observer), Caller::User { name, .. }) =
-                (rpc::observer(extensions), &caller)
-            {
-                observer.user(name);
+            if let Caller::User { name, .. } = &caller {
+                rpc::identify_client(name);
+                if let Some(observer) = rpc::observer(extensions) {
+                    observer.user(name);
+                }
             }
             requirement
                 .check(image.auth(), &caller)
