@@ -112,3 +112,29 @@ fn a_node_that_joins_opens_a_listener_whose_secret_exists() {
     mesh.nodes.push(joiner);
     mesh.wait_synced();
 }
+
+#[test]
+fn a_server_without_descriptors_blames_no_other() {
+    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+
+    let mesh = Mesh::start(3);
+    let problems = || {
+        let report = mesh.nodes[1].skein(&["doctor", "-o", "json"]).json();
+        report["problems"].as_array().unwrap().clone()
+    };
+    // This opens the connection that fetches the reports.
+    problems();
+    let none = Rlimit {
+        current: Some(3),
+        ..getrlimit(Resource::Nofile)
+    };
+    let pid = Pid::from_raw(mesh.nodes[0].pid().try_into().unwrap());
+    prlimit(pid, Resource::Nofile, none).unwrap();
+    until("doctor finds the lack of descriptors", || {
+        let problems = problems();
+        for problem in &problems {
+            assert!(!problem.to_string().contains("os error 24"), "{problem}");
+        }
+        problems.iter().any(|it| it["code"] == "descriptors-low")
+    });
+}

@@ -56,7 +56,7 @@ fn free_space(node: &Node) {
 
 fn is_paused(node: &Node) -> bool {
     let log = node.log();
-    log.rfind("the store waits for free space") > log.rfind("the disk is usable again")
+    log.rfind("the store waits for free space") > log.rfind("the store can write again")
 }
 
 fn serves(node: &Node) -> bool {

@@ -90,14 +90,14 @@ pub(crate) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Resu
         }
     }
     tracing::error!(
-        "the disk is full or failing; the store waits for free space and working writes, and the \
-         proxy keeps serving"
+        "the store waits for free space, file descriptors and working writes, and the proxy keeps \
+         serving"
     );
     if node.previously_applied.is_some() && started.elapsed() < RELAPSE_WINDOW {
         tokio::time::sleep(RELAPSE_DELAY).await;
     }
     config.wait_for_disk().await;
-    tracing::info!("the disk is usable again");
+    tracing::info!("the store can write again");
     Ok(Exit::DiskRecovered)
 }
 

@@ -2,9 +2,9 @@
 //!
 //! They are read from `/proc` on each scrape. A metric that cannot be read is omitted.
 
-use std::fmt;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
+use std::{fmt, io};
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -32,7 +32,7 @@ impl Collector for ProcessCollector {
             let help = "Virtual memory size in bytes";
             put("process_virtual_memory_bytes", help, &gauge(all))?;
         }
-        if let Some(open) = open_descriptors() {
+        if let Ok(open) = open_descriptors() {
             let help = "Number of open file descriptors";
             put("process_open_fds", help, &gauge(open))?;
         }
@@ -78,21 +78,21 @@ pub(crate) fn resident_memory() -> Option<u64> {
     memory().map(|[_, resident]| resident)
 }
 
-fn open_descriptors() -> Option<u64> {
+fn open_descriptors() -> io::Result<u64> {
     // Do not count the descriptor that reads the directory.
-    Some(
-        std::fs::read_dir("/proc/self/fd")
-            .ok()?
-            .count()
-            .saturating_sub(1) as u64,
-    )
+    Ok(std::fs::read_dir("/proc/self/fd")?
+        .count()
+        .saturating_sub(1) as u64)
 }
 
 /// The share of its limit of open files that the process uses.
 pub(super) fn descriptors_percent() -> Option<u64> {
     // Since Linux 6.2 the size is the count, which saves listing every connection.
     let size = std::fs::metadata("/proc/self/fd").ok().map(|it| it.len());
-    let open = size.filter(|it| *it > 0).or_else(open_descriptors)?;
+    let open = match size.filter(|it| *it > 0).map_or_else(open_descriptors, Ok) {
+        Ok(open) => open,
+        Err(error) => return lifecycle::is_exhausted(&error).then_some(100),
+    };
     (open * 100).checked_div(getrlimit(Resource::Nofile).current?)
 }
 
