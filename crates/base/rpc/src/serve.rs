@@ -330,11 +330,11 @@ impl Accepted {
     }
 
     async fn drain(&self) {
-        let shutdown = async {
+        let mut shutdown = pin!(async {
             self.shutdown.clone().requested().await;
-            sleep_until(self.grace_end).await;
-        };
-        let mut shutdown = pin!(shutdown);
+            // Like the other timers that end a connection, boxed to keep an open one small.
+            Box::pin(sleep_until(self.grace_end)).await;
+        });
         // `shed` wakes the task, which saves a second registration in every poll.
         poll_fn(|context| {
             if self.registration.0.is_shed() {
@@ -383,7 +383,8 @@ impl Accepted {
         is_http2: bool,
         identity: ClientIdentity,
     ) -> Result<(), CloseReason> {
-        let drain = self.drain();
+        // Pinned here, so that the futures below hold a reference instead of copies.
+        let drain = pin!(self.drain());
         let is_mesh_port = self.port.tls.as_ref().is_some_and(Acceptor::is_mesh);
         let handler = with_identity(Arc::clone(&self.handler), &identity, is_mesh_port);
         // Boxed, so that a connection allocates the state of only one protocol.
@@ -398,7 +399,7 @@ impl Accepted {
         };
         tokio::select! {
             biased;
-            () = revoked.then(|()| sleep(REVOCATION_GRACE)) => Ok(()),
+            () = revoked.then(|()| Box::pin(sleep(REVOCATION_GRACE))) => Ok(()),
             ended = serving => ended,
         }
     }
