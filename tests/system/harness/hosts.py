@@ -69,7 +69,7 @@ def is_running(pid: int) -> bool:
         status = Path(f"/proc/{pid}/status").read_text()
     except OSError:
         return False
-    return "(zombie)" not in status and not status.startswith(("Name:\tskein-", "Name:\tnetns-"))
+    return "(zombie)" not in status and not status.startswith(("Name:\tskein-", "Name:\tnetns-", "Name:\trun-reaper"))
 
 
 class Host:
