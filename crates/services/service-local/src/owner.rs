@@ -41,19 +41,22 @@ pub struct Owner {
 pub enum Client {
     /// A process holds it.
     Open(Owner),
-    /// It is closed, or not in this network namespace. Since Linux 6.17, the kernel knows the owner
-    /// until the FIN is acknowledged. The inode is 0.
+    /// No process can read from it any more. Since Linux 6.17, the kernel knows the owner until the
+    /// FIN is acknowledged. The inode is 0.
     Closed(Option<Owner>),
+    /// It was reset, is in another network namespace, or is bound to a device. It may be open.
+    NotFound,
 }
 
 /// The socket that is connected from `client` to `server`.
 pub fn of_client(client: SocketAddr, server: SocketAddr) -> io::Result<Client> {
     Ok(match connected(client, server)? {
         Some(socket) if socket.owner.inode != 0 => Client::Open(socket.owner),
-        socket => {
-            let owner = socket.and_then(Found::closing_owner);
+        Some(socket) => {
+            let owner = socket.closing_owner();
             Client::Closed(owner.filter(|it| it.uid != 0 || closed_sockets_keep_their_user()))
         }
+        None => Client::NotFound,
     })
 }
 
@@ -253,7 +256,7 @@ mod tests {
             Some(expected(&listener, address))
         );
         let peer = SocketAddr::from(([127, 0, 0, 2], 1));
-        assert_eq!(of_client(address, peer).unwrap(), Client::Closed(None));
+        assert_eq!(of_client(address, peer).unwrap(), Client::NotFound);
         assert_eq!(of_listener(peer).unwrap(), None);
     }
 }

@@ -207,10 +207,10 @@ impl InstanceSpec {
                 source: self.workload.as_ref().map(|it| it.sockets.clone()),
                 owner: port.owner.map(|uid| PortOwner {
                     uid,
-                    of_listener: |address| Some(of_listener(address).ok()??.uid),
-                    of_accepted: |server, client| match of_client(server, client) {
-                        Ok(Client::Open(owner)) => Some(owner.uid),
-                        Ok(Client::Closed(_)) | Err(_) => None,
+                    of_listener: |address| Ok(of_listener(address)?.map(|it| it.uid)),
+                    of_accepted: |server, client| match of_client(server, client)? {
+                        Client::Open(owner) => Ok(Some(owner.uid)),
+                        Client::Closed(_) | Client::NotFound => Ok(None),
                     },
                 }),
             })

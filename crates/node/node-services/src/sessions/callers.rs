@@ -147,15 +147,21 @@ impl CallerTable {
             Client::Open(owner) => {
                 let claim = self.claim(owner).await;
                 let identity = self.identity_for(&claim, owner.uid);
-                if identity.is_err() && callee.is_some() && look_up()? == Client::Open(owner) {
-                    sleep(CLOSE_TIME).await;
-                }
-                if matches!(claim, Claim::Session(_)) || look_up()? == Client::Open(owner) {
+                if matches!(claim, Claim::Session(_)) {
                     return identity;
                 }
-                Some(owner)
+                if identity.is_err() && callee.is_some() && matches!(look_up()?, Client::Open(_)) {
+                    sleep(CLOSE_TIME).await;
+                }
+                // An open socket can change its options, and some of them hide it from the look-up.
+                match look_up()? {
+                    Client::Closed(_) => Some(owner),
+                    Client::NotFound if identity.is_err() => None,
+                    Client::Open(_) | Client::NotFound => return identity,
+                }
             }
             Client::Closed(owner) => owner,
+            Client::NotFound => None,
         };
         if owner.is_some_and(|it| it.tos == OWN_SOCKET_TOS) {
             return Err("the proxy's own connections are no Service's".to_owned());
@@ -239,7 +245,8 @@ impl CallerTable {
 
     /// The identity of a closed socket: the most recently active service of its user, which any
     /// process of that user could ask to run. An HTTP instance is told its caller, so there is no
-    /// choice without `callee`.
+    /// choice without `callee`. Root's sessions count only for root: the user that a command switches
+    /// to, such as `nobody`, may also run unrelated processes.
     fn identity_of_user(&self, uid: u32, callee: Option<&TcpCallee>) -> Option<Identified> {
         let state = self.lock();
         let of_static = state.statics.get(&uid).map(Result::as_ref);
@@ -250,7 +257,7 @@ impl CallerTable {
         // The policy protects a Service from others, and not from the user that runs it.
         let (own, others): (Vec<_>, Vec<_>) =
             identities.partition(|it| callee.is_some_and(|callee| callee.service == it.service));
-        let chosen = *others.first().or(own.first())?;
+        let chosen = *others.first().or_else(|| own.first())?;
         let is_alike = |other: &&Identified| {
             other.service == chosen.service
                 || callee.is_some_and(|it| it.treats_alike(&chosen.service, &other.service))
@@ -260,11 +267,15 @@ impl CallerTable {
 
     /// The sender sees no error, so every session that may be the sender's is warned.
     fn report_loss(&self, uid: Option<u32>, local: SocketAddr) {
-        let warning = format!(
+        let mut warning = format!(
             "data for the service at {local} was dropped, because a process on this machine closed \
              its connection before it could be identified; start the sender with \
              `skein run --isolate`"
         );
+        let has_session = |uid| self.lock().sessions.values().any(|it| it.uid == uid);
+        if let Some(uid) = uid.filter(|uid| has_session(0) && !has_session(*uid)) {
+            warning += &format!(", or with `--user {uid}` if its command switches to that user");
+        }
         self.warnings.add_incident(&warning);
         for caller in self.lock().sessions.values() {
             if caller.uid == 0 || uid.is_none_or(|uid| uid == caller.uid) {

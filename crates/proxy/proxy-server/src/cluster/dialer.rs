@@ -187,7 +187,9 @@ impl Dialer {
             (Access::Direct | Access::Masked, None) => {
                 let owner = self.port_owner(address);
                 let refused = || Err(nix::errno::Errno::ECONNREFUSED.into());
-                if owner.is_some_and(|it| !it.listens(address)) {
+                if let Some(owner) = owner
+                    && !owner.listens(address)?
+                {
                     return refused();
                 }
                 let stream = if access == Access::Masked {
@@ -197,7 +199,7 @@ impl Dialer {
                 };
                 // Another user may have bound the port since the first check.
                 match owner {
-                    Some(owner) if !owner.serves(address, stream.local_addr()?) => refused(),
+                    Some(owner) if !owner.serves(address, stream.local_addr()?)? => refused(),
                     _ => Ok(stream),
                 }
             }

@@ -148,7 +148,7 @@ fn logs(policy: &str) -> TcpCallee {
     let revision = model::ConfigRevision(1);
     let compiled = proxy_config::compile(&set.into_iter().collect(), &node, None, revision);
     TcpCallee {
-        config: compiled.config.into(),
+        config: compiled.config,
         service: identity("logs").service,
         port: 2003,
     }
@@ -198,4 +198,44 @@ async fn a_closed_socket_of_the_proxy_is_no_services() {
         let (identified, ()) = tokio::join!(biased; identifying, async { drop(stream) });
         assert_eq!(identified.is_ok(), !is_the_proxys, "{identified:?}");
     }
+}
+
+#[tokio::test]
+async fn an_open_socket_that_changes_its_options_is_not_taken_for_closed() {
+    let table = settled();
+    let uid = rustix::process::geteuid().as_raw();
+    let _session = table.add_session(uid, identity("web"), peer(0));
+    let listener = std::net::TcpListener::bind("127.0.0.2:0").unwrap();
+    let local = listener.local_addr().unwrap();
+    let changes: [fn(&tokio::net::TcpSocket); 2] = [
+        |socket| socket.set_tos_v4(0x10).unwrap(),
+        |socket| socket.bind_device(Some(b"lo")).unwrap(),
+    ];
+    for expected in [None, Some("db")] {
+        table.set_statics(
+            expected
+                .map(|it| (uid, Ok(identity(it))))
+                .into_iter()
+                .collect(),
+        );
+        for change in changes {
+            let stream = std::net::TcpStream::connect(local).unwrap();
+            let client = stream.local_addr().unwrap();
+            let socket = tokio::net::TcpSocket::from_std_stream(stream);
+            let identifying = table.identify(client, local, Some(logs("")));
+            let (identified, ()) = tokio::join!(biased; identifying, async { change(&socket) });
+            let found = identified.ok().map(|it| it.service.to_string());
+            assert_eq!(found.as_deref(), expected);
+        }
+    }
+}
+
+#[test]
+fn the_user_that_a_command_switches_to_gets_a_remedy_and_no_identity() {
+    let table = settled();
+    let _root = table.add_session(0, identity("web"), Peer::new().0);
+    assert!(table.identity_of_user(33, Some(&logs(""))).is_none());
+    table.report_loss(Some(33), SocketAddr::from(([127, 0, 0, 1], 1)));
+    let warning = &table.warnings.list(Origin::Node)[0];
+    assert!(warning.contains("`--user 33`"), "{warning}");
 }

@@ -4,10 +4,10 @@
 //! lead there, by any spelling of the address.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
+use std::{fs, io};
 
 use proxy_config::compiled::ResourceName;
 
@@ -41,19 +41,19 @@ pub struct PortOwner {
     /// The instance's user.
     pub uid: u32,
     /// Returns the user that listens at an address, without blocking.
-    pub of_listener: fn(SocketAddr) -> Option<u32>,
+    pub of_listener: fn(SocketAddr) -> io::Result<Option<u32>>,
     /// Returns the user that has accepted the connection to the first address from the second.
-    pub of_accepted: fn(SocketAddr, SocketAddr) -> Option<u32>,
+    pub of_accepted: fn(SocketAddr, SocketAddr) -> io::Result<Option<u32>>,
 }
 
 impl PortOwner {
-    pub(super) fn listens(self, address: SocketAddr) -> bool {
-        (self.of_listener)(address) == Some(self.uid)
+    pub(super) fn listens(self, address: SocketAddr) -> io::Result<bool> {
+        Ok((self.of_listener)(address)? == Some(self.uid))
     }
 
     /// Whether a new connection has reached this user, who may have stopped listening since.
-    pub(super) fn serves(self, address: SocketAddr, client: SocketAddr) -> bool {
-        self.listens(address) || (self.of_accepted)(address, client) == Some(self.uid)
+    pub(super) fn serves(self, address: SocketAddr, client: SocketAddr) -> io::Result<bool> {
+        Ok(self.listens(address)? || (self.of_accepted)(address, client)? == Some(self.uid))
     }
 }
 

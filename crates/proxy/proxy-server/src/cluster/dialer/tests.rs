@@ -135,8 +135,8 @@ async fn a_port_that_another_user_has_bound_is_not_dialled() {
         let _guard = local.claim(AddressClaim {
             owner: Some(PortOwner {
                 uid,
-                of_listener: |_| Some(1000),
-                of_accepted: |_, _| None,
+                of_listener: |_| Ok(Some(1000)),
+                of_accepted: |_, _| Ok(None),
             }),
             ..claim("shop", address)
         });
@@ -155,19 +155,48 @@ async fn a_port_that_changes_its_user_during_the_connect_gets_no_data() {
         let _guard = local.claim(AddressClaim {
             owner: Some(PortOwner {
                 uid: 1000,
-                of_listener: |_| Some(1000 + u32::from(IS_TAKEN.swap(true, Ordering::Relaxed))),
+                of_listener: |_| {
+                    Ok(Some(
+                        1000 + u32::from(IS_TAKEN.swap(true, Ordering::Relaxed)),
+                    ))
+                },
                 of_accepted,
             }),
             ..claim("shop", address)
         });
-        dialer.connect(address, None).await.is_ok()
+        dialer
+            .connect(address, None)
+            .await
+            .map_err(|it| it.raw_os_error())
+            .err()
     };
-    assert!(!connect(|_, _| Some(1001)).await);
-    assert!(!connect(|_, _| None).await);
-    assert!(
-        connect(|_, _| Some(1000)).await,
+    let refused = Some(Some(nix::libc::ECONNREFUSED));
+    assert_eq!(connect(|_, _| Ok(Some(1001))).await, refused);
+    assert_eq!(connect(|_, _| Ok(None)).await, refused);
+    assert_eq!(
+        connect(|_, _| Ok(Some(1000))).await,
+        None,
         "the instance had accepted it"
     );
+    let failed = connect(|_, _| Err(nix::errno::Errno::EMFILE.into())).await;
+    assert_eq!(failed, Some(Some(nix::libc::EMFILE)));
+}
+
+#[tokio::test]
+async fn a_failed_look_up_of_a_ports_user_is_not_reported_as_a_refusal() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (local, address) = (LocalDialer::default(), listener.local_addr().unwrap());
+    let _guard = local.claim(AddressClaim {
+        owner: Some(PortOwner {
+            uid: 1000,
+            of_listener: |_| Err(nix::errno::Errno::EMFILE.into()),
+            of_accepted: |_, _| Ok(Some(1000)),
+        }),
+        ..claim("shop", address)
+    });
+    let dialer = local.for_cluster("shop/local:db");
+    let error = dialer.connect(address, None).await.unwrap_err();
+    assert_eq!(error.raw_os_error(), Some(nix::libc::EMFILE));
 }
 
 #[test]
