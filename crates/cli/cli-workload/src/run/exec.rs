@@ -33,6 +33,8 @@ pub(super) const PID_VARIABLES: [&str; 2] = ["LISTEN_PID", "WATCHDOG_PID"];
 /// The variables of Settings pass through this step under this prefix, so none can affect it.
 const SETTING_PREFIX: &str = "SKEIN_EXEC_SET_";
 const OPEN_FILES_VARIABLE: &str = "SKEIN_EXEC_OPEN_FILES";
+/// Set if a helper process signals the command when `skein run` has gone, so the kernel must not.
+pub(super) const REAPER_VARIABLE: &str = "SKEIN_EXEC_HAS_REAPER";
 /// As in glibc.
 const DEFAULT_PATH: &str = "/bin:/usr/bin";
 
@@ -92,7 +94,9 @@ pub(super) fn run(arguments: &[OsString]) -> Option<ExitCode> {
     };
     let parent: u32 = parent.to_str()?.parse().ok()?;
     // Without `skein run`, the command would hold its port but get no calls.
-    let _ = set_parent_process_death_signal(Some(Signal::TERM));
+    if std::env::var_os(REAPER_VARIABLE).is_none() {
+        let _ = set_parent_process_death_signal(Some(Signal::TERM));
+    }
     if parent_id() != parent {
         return Some(ExitCode::FAILURE);
     }
@@ -140,6 +144,7 @@ fn prepare(program: &Path, parent: u32) -> Command {
     // An optional second check of `LISTEN_PID`, which would still name the parent.
     command.env_remove("LISTEN_PIDFDID");
     command.env_remove(OPEN_FILES_VARIABLE);
+    command.env_remove(REAPER_VARIABLE);
     for (wrapped, value) in std::env::vars_os() {
         if let Some(name) = wrapped.as_bytes().strip_prefix(SETTING_PREFIX.as_bytes()) {
             command

@@ -1,8 +1,9 @@
 //! Stops a server or worker on the machine's network when `skein run` has gone, even by SIGKILL.
 //!
-//! The kernel signals only the command's first process, so a helper process does the rest. With
-//! `skein run` gone, the command's processes no longer form one tree. The helper knows them by their
-//! process group, by a variable that they inherit, or by their parent.
+//! The kernel's parent-death signal reaches only the command's first process, and not even that once
+//! it has switched user, so a helper process sends all the signals. With `skein run` gone, the
+//! command's processes no longer form one tree. The helper knows them by their process group, by a
+//! variable that they inherit, or by their parent.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -16,7 +17,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use service_netns::create::helper;
 
-use super::exec::Launcher;
+use super::exec::{Launcher, REAPER_VARIABLE};
 use super::processes::{KILL_TIMEOUT, ask_to_stop};
 
 /// It does not contain `skein`, so that it survives `pkill -9 skein`.
@@ -36,6 +37,7 @@ impl OrphanReaper {
         let stream = helper::spawn(PROGRAM_NAME, &arguments)?;
         stream.set_nonblocking(true)?;
         launcher.variables.push((MARKER_VARIABLE, id.into()));
+        launcher.variables.push((REAPER_VARIABLE, "1".into()));
         Ok(Self(stream))
     }
 
@@ -60,7 +62,7 @@ pub(super) fn run(arguments: &[OsString]) -> Option<ExitCode> {
         first: last_line.and_then(|it| it.parse().ok()).map(Pid::from_raw),
         members: BTreeSet::new(),
     };
-    let (started, mut signalled) = (Instant::now(), BTreeSet::from_iter(command.first));
+    let (started, mut signalled) = (Instant::now(), BTreeSet::new());
     while started.elapsed() < stop_timeout.saturating_add(KILL_TIMEOUT)
         && let all @ [_, ..] = &command.scan()[..]
     {

@@ -203,6 +203,8 @@ fn a_killed_skein_run_leaves_no_process_of_a_server_or_worker() {
     let server = script_file(&node, "server", SERVER);
     for (flag, line) in [
         ("--port=1", "exec SERVER"),
+        // As the kernel does when a process switches user.
+        ("--port=1", "exec setpriv --pdeathsig clear SERVER"),
         ("--port=1", "env -i SERVER; true"),
         (
             "--port=1",
