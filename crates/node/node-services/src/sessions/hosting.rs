@@ -404,7 +404,7 @@ impl<'a> WatchedPort<'a> {
         let listen = &self.offer.listen;
         Err(match &self.listener {
             Listener::Own(socket) => return Ok(socket),
-            Listener::Foreign(uid) => format!("{listen}, which another user (uid {uid}) holds"),
+            Listener::Foreign(uid) => self.owner.describe_foreign(listen, *uid),
             Listener::OtherProcess => format!(
                 "{listen}, which a process outside the command holds; stop that process, or pass \
                  --any-process"

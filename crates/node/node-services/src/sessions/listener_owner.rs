@@ -161,6 +161,16 @@ impl<'a> OwnerCheck<'a> {
         result.unwrap_or_else(|error| Listener::Absent(Some(error.to_string())))
     }
 
+    /// What an instance is waiting for, after a check of `listen` has found [`Listener::Foreign`].
+    pub(super) fn describe_foreign(&self, listen: &Listen, uid: u32) -> String {
+        let remedy = if self.uid == 0 && self.address_owner.is_some() {
+            "; if the server now runs as that user, restart `skein run`"
+        } else {
+            ""
+        };
+        format!("{listen}, which another user (uid {uid}) holds{remedy}")
+    }
+
     async fn check_port(&mut self, port: u16) -> io::Result<Listener> {
         for ip in LOOPBACK {
             let address = SocketAddr::new(ip, port);
@@ -332,6 +342,9 @@ mod tests {
             taken.check(&listen).await == Listener::Foreign(uid),
             uid != 0
         );
+        let (remedy, unprivileged) = ("restart `skein run`", OwnerCheck::new(1, false, &peer));
+        assert!(taken.describe_foreign(&listen, uid).contains(remedy));
+        assert!(!unprivileged.describe_foreign(&listen, uid).contains(remedy));
         drop(listener);
         assert_eq!(owner_of(check.check(&listen).await), Some(uid));
     }
