@@ -84,20 +84,31 @@ pub(crate) fn check_size(length: usize, limit: usize) -> Result<(), Status> {
 /// The encoded length of a response message, unless that exceeds `limit`.
 pub(crate) fn sendable_length(message: &impl Message, limit: usize) -> Result<usize, Status> {
     let length = message.encoded_len();
+    check_sendable(length, limit).map(|()| length)
+}
+
+/// Rejects a response message of `length` bytes if that exceeds `limit`.
+#[inline]
+pub(crate) fn check_sendable(length: usize, limit: usize) -> Result<(), Status> {
     if length > limit.min(u32::MAX as usize) {
         return Err(Status::resource_exhausted(format!(
             "grpc: trying to send message larger than max ({length} vs. {limit})"
         )));
     }
-    Ok(length)
+    Ok(())
 }
 
 /// Appends `message` with its prefix. `length` is its [`sendable_length`].
 pub(crate) fn append_message(bytes: &mut BytesMut, message: &impl Message, length: usize) {
     bytes.reserve(PREFIX_BYTES + length);
+    append_start(bytes, message, length);
+}
+
+/// Appends the prefix of a message of `length` bytes, and its first `fields`.
+pub(crate) fn append_start(bytes: &mut BytesMut, fields: &impl Message, length: usize) {
     bytes.put_u8(0);
     bytes.put_u32(length as u32);
-    message.encode_raw(bytes);
+    fields.encode_raw(bytes);
 }
 
 /// Tracks gRPC message boundaries in a byte stream. JSON looks like the start of a huge message, so

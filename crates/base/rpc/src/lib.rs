@@ -48,5 +48,5 @@ pub use service::{
     Answering, Call, Handler, InProcess, MessageLimits, ResetOnShutdown, Revoked, Service,
     Services, method, no_such_method, reject,
 };
-pub use streaming::{answers_stream, asks_stream, both_stream};
+pub use streaming::{StreamedMessage, answers_stream, asks_stream, both_stream};
 pub use timeout::{TIMEOUT_HEADER, response_timeout};

@@ -15,7 +15,7 @@ use tonic::codegen::http::{self, HeaderMap};
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstDecoder;
 
-use crate::framing::{append_message, read_framed_message, sendable_length};
+use crate::framing::{PREFIX_BYTES, append_start, check_sendable, read_framed_message};
 use crate::gzip::decompressed;
 use crate::memory::backlog::tracked;
 use crate::methods::{MethodResult, decode_request, grpc_response};
@@ -24,6 +24,19 @@ use crate::service::{Answering, Call, MessageLimits};
 
 /// Ready messages are sent together until they reach this size.
 const BATCH_BYTES: usize = 32 * 1024;
+
+/// A message of a response stream.
+pub trait StreamedMessage {
+    /// Its fields, and further ones that are already encoded. Many streams can share those, so they
+    /// are not copied if they are large.
+    fn parts(&self) -> (&impl Message, Bytes);
+}
+
+impl<M: Message> StreamedMessage for M {
+    fn parts(&self) -> (&impl Message, Bytes) {
+        (self, Bytes::new())
+    }
+}
 
 /// Serves a server-streaming call.
 pub fn answers_stream<Req, Resp, S, H, F>(
@@ -67,7 +80,7 @@ where
 pub fn both_stream<Req, Resp, S, H, F>(call: Call, limits: MessageLimits, handler: H) -> Answering
 where
     Req: Message + Default + 'static,
-    Resp: Message + 'static,
+    Resp: StreamedMessage + 'static,
     S: Stream<Item = Result<Resp, Status>> + Send + 'static,
     H: FnOnce(Request<Streaming<Req>>) -> F + Send + 'static,
     F: Future<Output = MethodResult<S>> + Send + 'static,
@@ -82,7 +95,7 @@ where
     })
 }
 
-fn respond<Resp: Message>(
+fn respond<Resp: StreamedMessage>(
     result: MethodResult<impl Stream<Item = Result<Resp, Status>> + Send + 'static>,
     limit: usize,
     observer: Option<Observer>,
@@ -93,6 +106,7 @@ fn respond<Resp: Message>(
             messages: Box::pin(messages),
             limit,
             observer,
+            shared: None,
             step: Step::Messages,
         };
         grpc_response(metadata, Body::new(body), extensions)
@@ -104,6 +118,8 @@ struct MessageBody<S> {
     messages: Pin<Box<S>>,
     limit: usize,
     observer: Option<Observer>,
+    /// The rest of the last message of the last batch.
+    shared: Option<Bytes>,
     step: Step,
 }
 
@@ -113,17 +129,17 @@ enum Step {
     Done,
 }
 
-impl<Resp: Message, S: Stream<Item = Result<Resp, Status>>> MessageBody<S> {
+impl<Resp: StreamedMessage, S: Stream<Item = Result<Resp, Status>>> MessageBody<S> {
     /// Encodes the messages that are ready, up to the end of the stream or its first error.
     fn next_batch(&mut self, context: &mut Context<'_>) -> BytesMut {
         let mut batch = BytesMut::new();
         while matches!(self.step, Step::Messages)
+            && self.shared.is_none()
             && batch.len() < BATCH_BYTES
             && let Poll::Ready(next) = self.messages.as_mut().poll_next(context)
         {
-            let sized = |it: Resp| Ok((sendable_length(&it, self.limit)?, it));
-            match next.map(|message| message.and_then(sized)) {
-                Some(Ok((length, message))) => append_message(&mut batch, &message, length),
+            match next.map(|message| self.append(&mut batch, &message?)) {
+                Some(Ok(())) => {}
                 Some(Err(status)) => {
                     if let Some(observer) = &self.observer {
                         observer.stream_error(&status, None);
@@ -135,9 +151,26 @@ impl<Resp: Message, S: Stream<Item = Result<Resp, Status>>> MessageBody<S> {
         }
         batch
     }
+
+    fn append(&mut self, batch: &mut BytesMut, message: &Resp) -> Result<(), Status> {
+        let (fields, encoded) = message.parts();
+        let length = fields.encoded_len() + encoded.len();
+        check_sendable(length, self.limit)?;
+        let is_shared = encoded.len() >= BATCH_BYTES;
+        batch.reserve(PREFIX_BYTES + length - if is_shared { encoded.len() } else { 0 });
+        append_start(batch, fields, length);
+        if is_shared {
+            self.shared = Some(encoded);
+        } else {
+            batch.extend_from_slice(&encoded);
+        }
+        Ok(())
+    }
 }
 
-impl<Resp: Message, S: Stream<Item = Result<Resp, Status>>> http_body::Body for MessageBody<S> {
+impl<Resp: StreamedMessage, S: Stream<Item = Result<Resp, Status>>> http_body::Body
+    for MessageBody<S>
+{
     type Data = Bytes;
     type Error = Status;
 
@@ -145,6 +178,9 @@ impl<Resp: Message, S: Stream<Item = Result<Resp, Status>>> http_body::Body for 
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Some(shared) = self.shared.take() {
+            return Poll::Ready(Some(Ok(Frame::data(tracked(shared)))));
+        }
         let batch = self.next_batch(context);
         match &self.step {
             _ if !batch.is_empty() => Poll::Ready(Some(Ok(Frame::data(tracked(batch.freeze()))))),
@@ -187,6 +223,29 @@ mod tests {
             let all = b"\0\0\0\0\x03\n\x01a\0\0\0\0\x03\n\x01b\0\0\0\0\x03\n\x01c";
             assert_eq!(body.to_bytes(), all[..8 * sent]);
         }
+    }
+
+    struct Extended(String, Bytes);
+
+    impl StreamedMessage for Extended {
+        fn parts(&self) -> (&impl Message, Bytes) {
+            (&self.0, self.1.clone())
+        }
+    }
+
+    #[tokio::test]
+    async fn large_encoded_fields_are_sent_in_order_without_a_copy() {
+        let large = Bytes::from(vec![7; BATCH_BYTES]);
+        let messages = [Bytes::from("s"), large.clone(), Bytes::new()];
+        let messages = stream::iter(messages.map(|it| Ok(Extended("a".to_owned(), it))));
+        let mut body = respond(Ok(Response::new(messages)), usize::MAX, None).into_body();
+        let mut next = async || body.frame().await.unwrap().unwrap().into_data().unwrap();
+        assert_eq!(
+            next().await,
+            b"\0\0\0\0\x04\n\x01as\0\0\0\x80\x03\n\x01a"[..]
+        );
+        assert_eq!(next().await.as_ptr(), large.as_ptr());
+        assert_eq!(next().await, b"\0\0\0\0\x03\n\x01a"[..]);
     }
 
     #[tokio::test]

@@ -9,6 +9,7 @@ mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod keys;
+mod messages;
 mod operation;
 mod pages;
 mod renderings;

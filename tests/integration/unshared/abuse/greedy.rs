@@ -234,3 +234,41 @@ fn reading_large_json_values_at_once_takes_little_memory() {
     assert!(most < 160 * MIB, "{} MiB", most / MIB);
     assert_eq!(problem(node, "memory", &[]), None);
 }
+
+#[test]
+fn one_large_value_for_many_json_watchers_fits_a_small_machine() {
+    const WATCHERS: usize = 400;
+    let mesh = start_after("ulimit -d 1048576");
+    let node = &mesh.nodes[0];
+    let body = r#"{"create_request": {"key": "YQ=="}}"#;
+    let head = "POST /v3/watch HTTP/1.1\r\nhost: localhost\r\ncontent-length";
+    let watch = |_| {
+        let mut socket = TcpStream::connect(node.address(2379)).unwrap();
+        socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        write!(socket, "{head}: {}\r\n\r\n{body}", body.len()).unwrap();
+        assert_eq!(read_status(&mut socket), 200);
+        socket
+    };
+    let watchers = Vec::from_iter((0..WATCHERS).map(watch));
+    let (runtime, before) = (tokio::runtime::Runtime::new().unwrap(), resident(node));
+    let put = PutRequest {
+        key: "a".into(),
+        value: vec![0; 1_000_000].into(),
+        ..PutRequest::default()
+    };
+    let served = std::thread::scope(|scope| {
+        // A watcher that the node disconnects gets less.
+        let read = |socket: TcpStream| {
+            let bytes = std::io::copy(&mut socket.take(1_333_333), &mut std::io::sink());
+            bytes.is_ok_and(|it| it == 1_333_333)
+        };
+        let readers = Vec::from_iter(watchers.into_iter().map(|it| scope.spawn(move || read(it))));
+        runtime.block_on(async { client(node).put(put).await.unwrap() });
+        let served = readers.into_iter().map(|it| it.join().unwrap());
+        served.filter(|it| *it).count()
+    });
+    assert!(served > WATCHERS / 4, "{served}");
+    let most = peak(node).saturating_sub(before);
+    assert!(most < 320 * MIB, "{} MiB", most / MIB);
+    assert_serves_others(node, "beside");
+}

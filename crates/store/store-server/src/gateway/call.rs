@@ -11,7 +11,7 @@ use futures_util::future::{Fuse, FutureExt};
 use futures_util::stream::{self, Stream, StreamExt};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use rpc::{HeldMemory, InProcess, Reservation, TrackedResponseBody};
+use rpc::{InProcess, Reservation, TrackedResponseBody};
 use store_api::errors;
 use tokio::sync::oneshot;
 use tonic::body::Body;
@@ -20,10 +20,11 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::{self, HeaderMap, HeaderName, StatusCode, header};
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Status, Streaming};
+use tonic::{Request, Status};
 
 use super::body::{self, ObjectStream};
 use super::error;
+use super::messages::Messages;
 use super::renderings::Renderings;
 use super::routes::{Method, Shape};
 
@@ -39,13 +40,17 @@ pub(super) async fn call(
     renderings: &Renderings,
 ) -> http::Response<Body> {
     let (head, body) = request.into_parts();
+    let transcoder = Transcoder {
+        method,
+        renderings: renderings.clone(),
+    };
     // Time out before the gRPC method does, so that the error is in JSON form.
     let deadline = rpc::response_timeout(&head.headers);
     let work = async {
-        match method.shape {
-            Shape::Unary => unary(services, &method, head, body, renderings).await,
+        match transcoder.method.shape {
+            Shape::Unary => unary(services, transcoder, head, body).await,
             Shape::ServerStreaming | Shape::BidiStreaming => {
-                streaming(services, method, head, body).await
+                streaming(services, transcoder, head, body).await
             }
         }
     };
@@ -59,26 +64,48 @@ pub(super) async fn call(
     done.unwrap_or_else(|status| error::from_status(&status))
 }
 
+/// Converts the messages of one method.
+#[derive(Clone)]
+struct Transcoder {
+    method: Arc<Method>,
+    renderings: Renderings,
+}
+
+impl Transcoder {
+    async fn request<J>(&self, json: J) -> Result<Bytes, Status>
+    where
+        J: AsRef<[u8]> + Send + 'static,
+    {
+        let (method, bytes) = (Arc::clone(&self.method), json.as_ref().len());
+        let work = move || method.request.to_protobuf(json.as_ref());
+        self.renderings.transcode(bytes, work).await
+    }
+
+    /// The parts are joined only once it is their turn.
+    async fn response(&self, parts: Vec<Bytes>) -> Result<Vec<u8>, Status> {
+        let (method, bytes) = (Arc::clone(&self.method), parts.iter().map(Bytes::len).sum());
+        let work = move || match <[Bytes; 1]>::try_from(parts) {
+            Ok([whole]) => method.response.to_json(whole),
+            Err(parts) => method.response.to_json(parts.concat().into()),
+        };
+        self.renderings.transcode(bytes, work).await
+    }
+}
+
 async fn unary(
     services: InProcess,
-    method: &Method,
+    transcoder: Transcoder,
     head: Parts,
     body: Body,
-    renderings: &Renderings,
 ) -> Result<http::Response<Body>, Status> {
     let json = body::read_all(&head.headers, body).await?;
-    let message = {
-        let _memory = HeldMemory::charge(json.len());
-        let _permit = renderings.admit(json.len()).await;
-        method.request.to_protobuf(&json)?
-    };
-    let path = method.grpc_path.clone();
+    let message = transcoder.request(json).await?;
+    let path = transcoder.method.grpc_path.clone();
     let response = client(services)
         .unary(grpc_request(head, message), path, Encoded)
         .await?;
     let (_, message, mut extensions) = response.into_parts();
-    let _permit = renderings.admit(message.len()).await;
-    let mut json = method.response.to_json(message)?;
+    let mut json = transcoder.response(vec![message]).await?;
     json.push(b'\n');
     // Reuse the reservation of the protobuf response although JSON is larger. Waiting for more
     // while holding it could deadlock with other calls.
@@ -91,36 +118,33 @@ async fn unary(
 
 async fn streaming(
     services: InProcess,
-    method: Arc<Method>,
+    transcoder: Transcoder,
     head: Parts,
     body: Body,
 ) -> Result<http::Response<Body>, Status> {
     let (error_sender, request_error) = oneshot::channel();
-    let requests = match method.shape {
+    let requests = match transcoder.method.shape {
         Shape::BidiStreaming => {
             let mut objects = ObjectStream::new(body);
             let first = objects.next().await?.ok_or_else(|| {
                 Status::invalid_argument("skein: the body is empty; it needs a JSON object")
             })?;
-            let first = method.request.to_protobuf(&first)?;
+            let first = transcoder.request(first).await?;
             let first = stream::once(std::future::ready(first));
             first
-                .chain(rest(objects, method.clone(), error_sender))
+                .chain(rest(objects, transcoder.clone(), error_sender))
                 .boxed()
         }
         Shape::Unary | Shape::ServerStreaming => {
             let json = body::read_all(&head.headers, body).await?;
-            let message = method.request.to_protobuf(&json)?;
+            let message = transcoder.request(json).await?;
             stream::once(std::future::ready(message)).boxed()
         }
     };
-    let path = method.grpc_path.clone();
-    let responses = client(services)
-        .streaming(grpc_request(head, requests), path, Encoded)
-        .await?
-        .into_inner();
+    let path = transcoder.method.grpc_path.clone();
+    let responses = Messages::call(&services, path, grpc_request(head, requests)).await?;
     let mut responses = ResponseLines {
-        method,
+        transcoder,
         responses,
         request_error: request_error.fuse(),
     };
@@ -147,19 +171,19 @@ async fn streaming(
 /// response side.
 fn rest(
     objects: ObjectStream,
-    method: Arc<Method>,
+    transcoder: Transcoder,
     error_sender: oneshot::Sender<Status>,
 ) -> impl Stream<Item = Bytes> + Send {
     stream::unfold(
-        (objects, method, error_sender),
-        async |(mut objects, method, error_sender)| {
+        (objects, transcoder, error_sender),
+        async |(mut objects, transcoder, error_sender)| {
             let message = match objects.next().await {
                 Ok(None) => return None,
-                Ok(Some(json)) => method.request.to_protobuf(&json),
+                Ok(Some(json)) => transcoder.request(json).await,
                 Err(status) => Err(status),
             };
             match message {
-                Ok(message) => Some((message, (objects, method, error_sender))),
+                Ok(message) => Some((message, (objects, transcoder, error_sender))),
                 Err(status) => {
                     // The receiver is gone if the call has finished.
                     let _ = error_sender.send(status);
@@ -172,8 +196,8 @@ fn rest(
 
 /// The responses of a stream, one JSON line each.
 struct ResponseLines {
-    method: Arc<Method>,
-    responses: Streaming<Bytes>,
+    transcoder: Transcoder,
+    responses: Messages,
     request_error: Fuse<oneshot::Receiver<Status>>,
 }
 
@@ -182,10 +206,10 @@ impl ResponseLines {
         let message = tokio::select! {
             biased;
             Ok(status) = &mut self.request_error => return Some(Err(status)),
-            message = self.responses.message() => message.transpose()?,
+            message = self.responses.next() => message?,
         };
         let json = match message {
-            Ok(message) => self.method.response.to_json(message),
+            Ok(message) => self.transcoder.response(message).await,
             Err(status) => Err(status),
         };
         Some(json.map(|json| [b"{\"result\":", &json[..], b"}\n"].concat()))

@@ -2,18 +2,25 @@
 //!
 //! Each takes a thread, and temporary memory that no response budget covers.
 
+use std::sync::Arc;
+
+use rpc::HeldMemory;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::JoinSet;
+use tonic::Status;
 
 use crate::limits::JSON_OFFLOAD_BYTES;
 
 /// Further ones wait, in order of arrival.
 const RENDERINGS_MAX: usize = 2;
 
-pub(super) struct Renderings(Semaphore);
+/// Clones share the permits.
+#[derive(Clone)]
+pub(super) struct Renderings(Arc<Semaphore>);
 
 impl Default for Renderings {
     fn default() -> Self {
-        Self(Semaphore::new(RENDERINGS_MAX))
+        Self(Arc::new(Semaphore::new(RENDERINGS_MAX)))
     }
 }
 
@@ -25,6 +32,27 @@ impl Renderings {
         }
         // Boxed, to keep a waiting GET small. The semaphore is never closed.
         Box::pin(self.0.acquire()).await.ok()
+    }
+
+    /// Transcodes a message of `bytes`, which counts towards its client while it waits.
+    pub(super) async fn transcode<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        work: impl FnOnce() -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        if bytes < JSON_OFFLOAD_BYTES {
+            return work();
+        }
+        let (_memory, renderings) = (HeldMemory::charge(bytes), self.clone());
+        // A task, because a stream whose client does not read is not polled, and would keep the
+        // permit. Dropping the set cancels it.
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            let _permit = renderings.admit(bytes).await;
+            work()
+        });
+        let done = task.join_next().await.expect("the set has a task");
+        done.map_err(|error| Status::internal(format!("skein: {error}")))?
     }
 }
 
