@@ -96,6 +96,8 @@ impl AcceptQueue {
         Ok(newest)
     }
 
+    // The pause is not `Sync`, so a shared reference would keep the future from being `Send`.
+    #[allow(clippy::needless_pass_by_ref_mut)]
     async fn accept(&mut self, permit: OwnedSemaphorePermit) -> io::Result<Connection> {
         let (stream, client) = self.listener.accept().await?;
         if self.clients.is_limited() {

@@ -197,6 +197,9 @@ fn slow_readers_of_a_changing_prefix_fit_a_small_machine() {
             "{}",
             refused.body
         );
+        // Only a response with a body needs space.
+        node.skein(&["put", "large/round", "last"]).ok();
+        assert_eq!(get(node, "large/", "if-none-match: *\r\n").status, 304);
         let response = runtime.block_on(client.range(super::all_keys())).unwrap();
         assert_eq!(response.count, 16);
         assert_serves_others(node, "beside");

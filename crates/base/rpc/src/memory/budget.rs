@@ -19,7 +19,7 @@ mod share;
 pub(crate) mod tenant;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep};
 
 use self::limits::MemoryLimits;
 use self::share::Shares;
-use crate::clients::ClientConnection;
+use crate::clients::{ClientConnection, ClientKey};
 use crate::greedy::{self, Resource};
 
 /// Smaller responses need no reservation; they count towards the backlog instead.
@@ -111,6 +111,8 @@ struct Registry {
     last_sweep: Option<Instant>,
     /// A response has waited for the port's capacity since the last sweep.
     is_contended: bool,
+    /// The clients that have waited for their own share since the last sweep.
+    full_shares: BTreeSet<ClientKey>,
     /// When an eviction was last logged.
     last_logged: Option<Instant>,
     last_id: u64,
@@ -186,6 +188,7 @@ impl PortBudget {
         }
         registry.last_sweep = Some(now);
         let is_contended = std::mem::take(&mut registry.is_contended);
+        let full_shares = std::mem::take(&mut registry.full_shares);
         drop(registry);
         let mut stalled = self.live_connections();
         stalled.retain(|state| state.check_stalled());
@@ -196,7 +199,10 @@ impl PortBudget {
             .saturating_sub(self.limits.backlog_soft);
         for state in stalled {
             let backlog = state.backlog.load(Ordering::Relaxed);
-            let blocks_others = is_contended && state.unread.load(Ordering::Relaxed) > 0;
+            let is_in_full_share =
+                (state.client()).is_some_and(|it| full_shares.contains(&it.key()));
+            let blocks_others =
+                (is_contended || is_in_full_share) && state.unread.load(Ordering::Relaxed) > 0;
             if blocks_others || (excess > 0 && backlog > 0) {
                 state.evict();
                 excess = excess.saturating_sub(backlog);

@@ -63,7 +63,10 @@ impl PortBudget {
             tokio::select! {
                 biased;
                 permit = &mut acquiring => break permit.ok()?,
-                () = sleep(SWEEP_INTERVAL) => self.sweep(true),
+                () = sleep(SWEEP_INTERVAL) => {
+                    self.registry().full_shares.insert(client.key());
+                    self.sweep(false);
+                }
             }
             if share.last_moved.lock().elapsed() >= STUCK_AFTER {
                 client.record_greedy(Resource::Memory);

@@ -291,6 +291,25 @@ async fn a_client_with_slow_readers_is_refused_and_delays_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_full_share_evicts_the_stalled_readers_of_that_client_only() {
+    let port = Arc::new(PortBudget::new(1 << 30));
+    let take = async |connection: &ConnectionBudget| {
+        let reservation = CONNECTION.scope(connection.clone(), reserve(16 << 20));
+        reservation.await.unwrap().attach(b"unread")
+    };
+    let (pausing, mut held) = (connection_of(&port, "pausing"), Vec::new());
+    let stalled = [(); 7].map(|()| connection_of(&port, "stalled"));
+    for connection in stalled[..6].iter().chain([&pausing]) {
+        held.push(take(connection).await);
+    }
+    tokio::select! {
+        () = with_timeout(stalled[0].evicted()) => {}
+        _ = take(&stalled[6]) => panic!("the share is full"),
+    }
+    assert!(pausing.evicted().now_or_never().is_none());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_long_queue_that_moves_is_neither_refused_nor_named() {
     let port = Arc::new(PortBudget::new(1 << 30));
     let read = |_| {

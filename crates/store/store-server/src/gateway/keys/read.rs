@@ -164,8 +164,8 @@ impl KeyReader {
         }
     }
 
-    /// The newest state of the keys, if the caller may read that. A large response is rendered only
-    /// once it has a reservation.
+    /// The newest state of the keys, if the caller may read that. A request keeps a large rendering
+    /// only once it has a reservation.
     async fn current(&self, read: &Read) -> Result<Current, Status> {
         let (store, entry) = (self.authorizer.store(), &read.entry);
         let (mut reservation, mut has_reserved) = (None, false);
@@ -183,6 +183,11 @@ impl KeyReader {
                 authorized.map_err(auth_error)?;
                 (image.revision(), entry.refresh(&mut locked, &image, epoch)?)
             };
+            if read.known.is_some() {
+                // A 304 needs no reservation. The entry keeps one rendering for all that wait.
+                let _permit = self.renderings.admit(latest.unrendered_bytes()).await;
+                entry.render(latest)?;
+            }
             let bytes = latest.response_bytes(read.known.as_ref());
             if has_reserved || bytes < rpc::RESERVED_BYTES_MIN {
                 let _permit = self.renderings.admit(latest.unrendered_bytes()).await;
