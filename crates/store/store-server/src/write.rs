@@ -226,7 +226,7 @@ impl Writer {
         let assigns_id = id.is_none();
         match self.send(write, assigns_id).await {
             Err(status) => {
-                quota::record_refusal(&write.proposal.caller, &status);
+                quota::record_refusal(&write.proposal, &status);
                 Box::pin(self.recover(write, assigns_id, status)).await
             }
             outcome => outcome,

@@ -49,8 +49,9 @@ const RULES: [Rule; 4] = [
     Rule {
         resource: SharedResource::Quota,
         subject: "quota",
-        cause: "the store is full, and refuses writes",
-        remedy: "delete keys or raise the quota, and limit that client's keys with a KeyPolicy",
+        cause: "the store is full, and refuses the writes of these clients, the most persistent first",
+        remedy: "find the largest prefixes on the Store page of `skein ui`, delete keys or raise the \
+                 quota, and limit such a prefix with a KeyPolicy",
     },
 ];
 

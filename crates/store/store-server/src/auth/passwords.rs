@@ -158,13 +158,13 @@ impl Passwords {
         });
         async move {
             let matches = match check {
-                Some(check) => check.await? && known_user.is_some(),
-                None => false,
+                Some(check) => check.await.map(|it| it && known_user.is_some()),
+                None => Ok(false),
             };
-            if !matches {
+            if !matches.as_ref().is_ok_and(|it| *it) {
                 greedy::record(Resource::Logins, known_user.as_deref(), client_ip());
             }
-            Ok(matches)
+            matches
         }
     }
 

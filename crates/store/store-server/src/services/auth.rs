@@ -155,10 +155,10 @@ impl Auth for AuthService {
         drop(image);
         let is_known = hash.is_some();
         let matches = self.passwords.verify(&name, password, hash);
-        let name = Some(name).filter(|_| is_known).unwrap_or_default();
-        if !matches.await? {
+        let name = is_known.then_some(name);
+        let (true, Some(name)) = (matches.await?, name) else {
             return Err(errors::auth_failed());
-        }
+        };
         // The token carries the auth revision at which the password was checked, so a password
         // change in the meantime invalidates it.
         let token = Tokens::issue(key, &name, auth.revision(), now_ms());

@@ -11,12 +11,12 @@
 
 use std::time::Duration;
 
-use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, MODULE_PREFIX};
+use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, MODULE_PREFIX, is_application_key};
 use parking_lot::Mutex;
 use rpc::greedy::{self, Resource};
 use store_api::errors;
 use store_api::verdict::Proposed;
-use store_mvcc::{Access, Caller, Command, Image, KeyRange, Permission};
+use store_mvcc::{Access, Caller, Command, Image, KeyRange, Permission, Proposal};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
@@ -74,11 +74,13 @@ pub(crate) fn current_bytes(image: &Image) -> u64 {
     image.resident_bytes() - image.history_bytes() - image.key_history_bytes()
 }
 
-/// Reports the caller to `doctor` if `status` is a refusal for space. Call it on the server that has
-/// received the call, which knows the client's address.
-pub(crate) fn record_refusal(caller: &Caller, status: &Status) {
-    if status.message().starts_with(errors::no_space().message()) {
-        let user = match caller {
+/// Reports the caller to `doctor` if `status` refuses an application's key for lack of space. Call
+/// it on the server that has received the call, which knows the client's address.
+pub(crate) fn record_refusal(proposal: &Proposal, status: &Status) {
+    if status.message().starts_with(errors::no_space().message())
+        && proposal.command.any_put(|put| is_application_key(&put.key))
+    {
+        let user = match &proposal.caller {
             Caller::User { name, .. } => Some(name.as_str()),
             Caller::Anonymous | Caller::Internal => None,
         };
@@ -246,7 +248,7 @@ fn may_register(image: &Image, caller: &Caller) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use store_mvcc::{DeleteOp, GrantOp, KeyRange, Machine, Proposal, PutOp};
+    use store_mvcc::{DeleteOp, GrantOp, KeyRange, Machine, PutOp};
 
     use super::*;
 

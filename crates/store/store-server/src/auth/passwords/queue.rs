@@ -101,8 +101,10 @@ impl Drop for Permit {
         while let Some(waiter) = state.pop_next() {
             match waiter.send(Self(Some(queue.clone()))) {
                 Ok(()) => return,
-                // That login was cancelled.
-                Err(mut unused) => unused.0 = None,
+                Err(mut unused) => {
+                    unused.0 = None;
+                    state.remove_cancelled();
+                }
             }
         }
         state.free_permits += 1;
@@ -133,6 +135,20 @@ impl State {
         self.free_slots += 1;
         self.clock += 1;
         self.remove(next, VecDeque::pop_front, Some(self.clock))
+    }
+
+    /// In one pass, because each turn compares all groups, and thousands of logins time out together.
+    fn remove_cancelled(&mut self) {
+        self.groups.retain(|client, group| {
+            let before = group.len();
+            group.retain(|waiter| !waiter.is_closed());
+            for _ in group.len()..before {
+                self.users.remove(&client.user, None);
+                self.addresses.remove(&client.address, None);
+                self.free_slots += 1;
+            }
+            !group.is_empty()
+        });
     }
 
     fn shares(&self, client: &Client) -> [&Share; 2] {
@@ -248,20 +264,21 @@ mod tests {
 
     #[test]
     fn one_client_is_served_in_order_and_refused_at_the_limit() {
-        let queue = Queue::new(1, 3);
-        let [first, cancelled, second, third, excess] =
-            [(); 5].map(|()| queue.join(client(&queue, 1, 1)));
+        let queue = Queue::new(1, 4);
+        let [first, cancelled, second, also_cancelled, third, excess] =
+            [(); 6].map(|()| queue.join(client(&queue, 1, 1)));
         assert_eq!(excess.now_or_never().unwrap().unwrap_err(), Full);
-        drop(cancelled);
+        drop((cancelled, also_cancelled));
         let mut third = Box::pin(third);
         drop(first.now_or_never().unwrap().unwrap());
         let permit = second.now_or_never().unwrap().unwrap();
+        assert_eq!(queue.0.lock().free_slots, 3);
         assert!((&mut third).now_or_never().is_none());
         drop(permit);
         // A permit that was sent, but never received, is passed on too.
         drop(third);
         let state = queue.0.lock();
-        assert_eq!((state.free_permits, state.free_slots), (1, 3));
+        assert_eq!((state.free_permits, state.free_slots), (1, 4));
         assert!(
             state.groups.is_empty() && state.users.0.is_empty() && state.addresses.0.is_empty()
         );
