@@ -17,6 +17,10 @@ use crate::{CommandOutput, finish, skein};
 
 /// Builds a snapshot as a node would send it.
 fn archive() -> Vec<u8> {
+    archive_with(None)
+}
+
+fn archive_with(envelope: Option<Bytes>) -> Vec<u8> {
     let mut machine = Machine::new();
     for index in 0..4 {
         let put = PutOp {
@@ -29,7 +33,7 @@ fn archive() -> Vec<u8> {
     }
     let taken = UNIX_EPOCH + Duration::from_secs(1_000);
     let outgoing = PendingArchive::new(machine.image(), 9, Some(MeshId(7)), NodeId(3), taken);
-    outgoing.write(Vec::new()).unwrap()
+    outgoing.with_envelope(envelope).write(Vec::new()).unwrap()
 }
 
 fn node(bytes: &[u8], ending: StreamEnd) -> FakeNode {
@@ -97,6 +101,20 @@ fn saves_the_snapshot_and_overwrites_only_with_force() {
     assert_eq!(files(&dir), 1);
     let directory = save(dir.path(), &[&whole], &["--force"]);
     assert_eq!(directory.code, 2, "{}", directory.err);
+}
+
+#[test]
+fn a_snapshot_that_lacks_a_data_key_is_saved_but_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("a.skein");
+    // The id of a recovery key, and what the server could not decrypt.
+    let envelope = Bytes::from_static(b"\x0a\x02id\x1a\x09Secret/db");
+    let server = node(&archive_with(Some(envelope)), StreamEnd::End);
+    let saved = save(&file, &[&server], &[]);
+    assert_eq!(saved.code, 1);
+    let text = format!("{}{}", String::from_utf8_lossy(&saved.out), saved.err);
+    assert!(text.contains("lacked the data key of Secret/db"), "{text}");
+    assert_eq!(status(&file).code, 0);
 }
 
 #[test]

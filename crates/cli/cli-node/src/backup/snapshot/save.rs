@@ -107,6 +107,10 @@ impl MeshCommand for Save {
                 self.file.display()
             )));
         }
+        if let Some(reason) = report.missing_key() {
+            let file = self.file.display();
+            return Err(CommandError::failed(format!("saved {file}, but {reason}")));
+        }
         report.show(output)
     }
 }

@@ -129,6 +129,11 @@ impl SnapshotReport {
         self.warning.is_some() && self.recovery_key.is_none()
     }
 
+    /// Why the recovery key would not restore all of the snapshot.
+    pub(super) fn missing_key(&self) -> Option<&str> {
+        self.recovery_key.as_ref().and(self.warning.as_deref())
+    }
+
     /// Writes the report, and its warning.
     pub(super) fn show(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
         output.show(self)?;
