@@ -1,4 +1,4 @@
-//! Deploys while the store is full or down, and what `skein run` and `skein register` report.
+//! Deploys while the store is full or down, and what the commands report.
 
 use std::net::Ipv4Addr;
 
@@ -76,4 +76,18 @@ fn an_instance_is_not_called_registered_while_the_store_is_down() {
     expect(&second, "the command is ready; waiting for the store");
     mesh.nodes[0].start();
     expect(&second, REGISTERED);
+}
+
+#[test]
+fn doctor_reports_a_store_whose_keys_alone_are_just_below_the_quota_as_full() {
+    let mesh = SecureMesh::start_with(1, &[], &["--quota", "1MiB"]);
+    mesh.skein(&["user", "add", &"u".repeat(20_000), "--no-password"])
+        .ok();
+    let used = || mesh.nodes[0].status().unwrap()["live_bytes"].as_u64();
+    let value = vec![b'x'; (1 << 20) - 10_000 - used().unwrap() as usize];
+    mesh.skein_with_input(&["put", "large", "-"], &value).ok();
+    assert!(used().unwrap() < 1 << 20);
+    mesh.skein(&["put", "small", "1"]).exits(1);
+    let report = mesh.skein(&["doctor"]).exits(1).stdout;
+    assert!(report.contains("store-full"), "{report}");
 }

@@ -58,4 +58,4 @@ pub use services::lease::OwnLeasesOnly;
 pub use watch::hub::WatchHub;
 pub use write::Writer;
 pub use write::admission::{Admission, AdmissionError, Admitted, KeyRules, ValueCheck};
-pub use write::quota::SERVICE_USER_PREFIX;
+pub use write::quota::{SERVICE_USER_PREFIX, current_bytes};

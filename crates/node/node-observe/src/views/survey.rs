@@ -153,7 +153,7 @@ pub(super) fn facts(
     let mut services = Vec::from_iter(services.map(|it| sources.services.describe(it)));
     settings::add_reports(&mut services, reports);
     let active = context.image.as_ref().and_then(record::current);
-    let used = status.live_bytes.saturating_mul(100);
+    let used = (context.image.as_ref()).map_or(status.live_bytes, store_server::current_bytes);
     Facts {
         measured_from: status.answered_by.clone(),
         time_ms: context.origin.time_ms,
@@ -170,7 +170,10 @@ pub(super) fn facts(
         mistaken_founding: (sources.status.other_mesh_warning())
             .filter(|_| status.config_revision == 0),
         is_changing_voters: context.raft.joint,
-        quota_percent: used.checked_div(status.quota_bytes).unwrap_or(0),
+        quota_percent: used
+            .saturating_mul(100)
+            .checked_div(status.quota_bytes)
+            .unwrap_or(0),
         store_bytes: (context.image.as_ref()).map_or(0, store_mvcc::Image::resident_bytes),
         nodes,
         certificates: certificates::rows(context, reports, None),

@@ -69,8 +69,8 @@ struct EmptyLease {
     admitted: Instant,
 }
 
-/// The size without any history.
-pub(crate) fn current_bytes(image: &Image) -> u64 {
+/// The size without any history: keys, leases and users. No compaction can bring the store below it.
+pub fn current_bytes(image: &Image) -> u64 {
     image.resident_bytes() - image.history_bytes() - image.key_history_bytes()
 }
 
