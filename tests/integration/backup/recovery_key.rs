@@ -238,7 +238,7 @@ fn a_new_ca_restores_all_that_is_not_secret() {
     mesh.try_apply(unrelated, &[]).ok();
     create_key(&mesh, &key, &[]).ok();
     let save = ["snapshot", "save", &file, "--force", "--timeout", "30s"];
-    assert_reports(&mesh.skein(&save).ok(), "Secret/shop");
+    assert_reports(&mesh.skein(&save).exits(1), "Secret/shop");
     assert_reports(&test_restore(&file, &key).exits(3), "Secret/shop");
 
     mesh.apply(&config);
