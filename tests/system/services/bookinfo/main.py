@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-# tier: ci
+# tier: long
 # area: services imports
 # summary: Unchanged Python, Java and Node.js services share a port number, under imported Istio routes and policies
 # needs: root ip nft unshare nsenter curl node javac
