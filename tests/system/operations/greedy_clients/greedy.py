@@ -1,3 +1,4 @@
+# part-of: greedy-clients
 """The greedy clients. Each runs as `greedy.py KIND CA PASSWORD COUNT SERVER...` until it is killed.
 
 It prints "saturated" once it has taken all that it can get.
