@@ -39,7 +39,6 @@ impl Mesh {
             node.start();
         }
         mesh.wait_formed();
-        mesh.wait_for_cluster_version();
         mesh
     }
 
@@ -62,7 +61,6 @@ impl Mesh {
         });
         let mesh = started.recv().expect("the nodes start");
         mesh.wait_formed();
-        mesh.wait_for_cluster_version();
         *shared = Arc::downgrade(&mesh);
         mesh
     }
@@ -123,12 +121,16 @@ impl Mesh {
             let mut servers = self.running().filter(|node| !node.is_agent());
             servers.all(|node| formed(node.status()))
         });
+        if count == self.nodes.len() {
+            self.wait_for_cluster_version();
+        }
     }
 
-    /// A new mesh has none for up to half a second, in which a write is not retried after a failure.
+    /// A new mesh has none for up to half a second. If a server stops by then, writes are refused.
     fn wait_for_cluster_version(&self) {
-        until("every node has the cluster version", || {
-            let mut overviews = self.nodes.iter().map(Node::overview);
+        until("every server has the cluster version", || {
+            let servers = self.nodes.iter().filter(|node| !node.is_agent());
+            let mut overviews = servers.map(Node::overview);
             overviews.all(|it| it.is_some_and(|it| it["cluster_version"].as_str() > Some("")))
         });
     }
