@@ -64,7 +64,9 @@ def check_second_init(bridge: Bridge) -> None:
     first = mesh.servers[0]
     lose_disk(first)
     first.host.connect()
-    first.start()
+    first.start().process.wait_for("an existing mesh is calling")
+    check_equal("the exit code of `init` on an empty disk", first.process.wait(), 3)
+    first.start("init", "--new-mesh")
 
     def doctor_gives_the_cause() -> bool:
         done = first.host.attempt("skein", "doctor", "-o", "json")
@@ -73,7 +75,7 @@ def check_second_init(bridge: Bridge) -> None:
         check(any("another mesh" in it for it in problems), f"it reports {problems}")
         return True
 
-    eventually("after `init` on an empty disk, doctor reports that another mesh calls", doctor_gives_the_cause)
+    eventually("after `init --new-mesh`, doctor reports that another mesh calls", doctor_gives_the_cause)
     check_equal("the status of its /ready", first.admin("/ready").status, 503)
     confirm(all(it.is_ready() for it in mesh.servers[1:]), "only the other two servers are ready")
 
