@@ -5,6 +5,7 @@ mod certificates;
 mod check;
 mod clients;
 mod config;
+mod documents;
 mod error_rate;
 mod facts;
 mod instances;
@@ -43,6 +44,7 @@ const CHECKS: &[Entry] = &[
     (store::quorum, RunBy::Servers),
     (store::servers, RunBy::Servers),
     (clients::check, RunBy::Servers),
+    (documents::check, RunBy::Servers),
     (sites::check, RunBy::Servers),
     (nodes::check, RunBy::All),
     (ports::check, RunBy::Servers),

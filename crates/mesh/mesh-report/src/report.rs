@@ -43,7 +43,10 @@ pub use history::{Interval, TrafficHistory};
 pub use impact::{
     Effect, ImpactRow, InstanceImpact, Move, NodeImpact, Outcome, SAMPLE_WINDOW, SharedBucket,
 };
-pub use symptoms::{ErrorKind, FlowErrors, GreedyClient, SharedResource, StoreSymptoms, Symptoms};
+pub use symptoms::{
+    ErrorKind, FlowErrors, GreedyClient, SharedResource, StoreSymptoms, Symptoms,
+    UnreadableDocument,
+};
 pub use timeline::{POINT_INTERVAL, POINTS_MAX, Point, Recorder, WINDOW_MAX, merge_timelines};
 pub use traffic::{LATENCY_BOUNDS_MICROS, Latency, Outcomes, Traffic};
 pub use vitals::{CRASH_WINDOW, Crashes, StoreVitals, Vitals};

@@ -45,6 +45,7 @@ codes! {
     StoreDiverged = "store-diverged", "skein status";
     CorruptionCheckStalled = "corruption-check-stalled", "skein status";
     GreedyClient = "greedy-client", "skein events --kind problem";
+    KeysUnreadable = "keys-unreadable", "skein kv history KEY";
     LeaderChanges = "leader-changes", "skein events --kind election";
     StoreCallsFailing = "store-calls-failing", LOG;
     SlowFsync = "slow-fsync", "skein status";

@@ -45,6 +45,19 @@ pub struct Symptoms {
     /// The clients that it has refused in the last minute. 0.6 does not report them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub greedy_clients: Vec<GreedyClient>,
+    /// The prefixes that programs fail to read over HTTP. 0.6 does not report them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreadable_documents: Vec<UnreadableDocument>,
+}
+
+/// A prefix whose keys do not form a document.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UnreadableDocument {
+    /// The prefix that programs read.
+    pub prefix: String,
+    /// The error of their reads. It names the key, and quotes no value.
+    pub error: String,
 }
 
 /// A user, or else an address, that has taken too much of one resource of a server.
