@@ -107,7 +107,7 @@ fn a_service_uses_its_keys_over_http_and_a_web_page_cannot() {
     let mut keys = Keys::open(node);
     let mut printenv = node.run(&["shop", "--", "printenv", "SKEIN_KEYS_URL"]);
     let url = String::from_utf8(printenv.output().unwrap().stdout).unwrap();
-    assert_eq!(url, format!("http://{}/v1/keys/{PREFIX}\n", keys.address));
+    assert_eq!(url, format!("http://{}/v1/service\n", keys.address));
 
     keys.put("/db/host", "db1").expect(204);
     assert_eq!(keys.get("/db/host").expect(200).body, "db1");

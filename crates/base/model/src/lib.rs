@@ -20,7 +20,7 @@ pub use ids::{ConfigRevision, MeshId, NodeId, NodeName, ParseIdError, ParseNameE
 pub use printable::is_unprintable;
 pub use reserved::{
     ALARM_PREFIX, CONFIG_PREFIX, ENDPOINT_PREFIX, INTERNAL_PREFIX, KEY_POLICY_PREFIX,
-    MODULE_PREFIX, RESERVED_PREFIX, SERVICE_KEYS_PREFIX, is_application_key,
+    MODULE_PREFIX, RESERVED_PREFIX, SERVICE_KEYS_PREFIX, SERVICE_PREFIX_ROLE, is_application_key,
 };
 pub use resource_name::ResourceName;
 pub use service_range::{ParseRangeError, ServiceRange};

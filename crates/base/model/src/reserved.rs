@@ -8,6 +8,9 @@ pub const RESERVED_PREFIX: &str = "/skein/";
 /// application's, without admission.
 pub const SERVICE_KEYS_PREFIX: &str = "/skein/keys/";
 
+/// The role that mirrors a Service's `keys.prefix`: `skein-service-prefix/<namespace>/<service>`.
+pub const SERVICE_PREFIX_ROLE: &str = "skein-service-prefix/";
+
 /// Config resources: `/skein/config/<namespace>/<kind>/<name>`, canonical JSON.
 pub const CONFIG_PREFIX: &str = "/skein/config/";
 

@@ -6,6 +6,7 @@
 //! history, but never writes to the store.
 
 mod canonical;
+mod key_grants;
 #[cfg(test)]
 mod less_permission;
 mod older_agents;
@@ -277,13 +278,14 @@ impl ConfigAdmission {
             let others = others.filter_map(|it| (!it.foreign).then_some(&it.metadata.identity));
             let nodes = Vec::from_iter(self.nodes.iter().map(|it| &it.0).chain(others));
             reject_any(&boundary::check(image, request, [&before, after], &nodes))?;
+            let configs = [before.resources(), after.resources()];
+            reject_any(&key_grants::check(image, &request.author, configs))?;
             // A rollback restores a config that the listeners have served before.
             if !delivery.is_rollback() {
                 reject_any(&after.hosts_exposed_since(&before))?;
                 reject_any(&after.foreign_edge_routes_since(&before))?;
                 if request.restored.is_none() {
                     reject_any(&after.exposures_since(&before))?;
-                    let configs = [before.resources(), after.resources()];
                     reject_any(&running_instances::check(image, configs))?;
                 }
                 if let Some(peers) = peers {
@@ -325,6 +327,7 @@ fn check_versions(image: &Image, command: &Command) -> Result<(), AdmissionError
                 check(op.version, kv.key(), kv.value());
             }
             errors.iter_mut().for_each(protections::explain_downgrade);
+            errors.extend(key_grants::check_downgrade(image, op.version));
         }
         _ => {}
     }

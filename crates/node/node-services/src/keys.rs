@@ -3,6 +3,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `relay`, `unread` | The node's side: passing a local connection's calls to a server, and limiting their memory |
+//! | `url` | Translating `$SKEIN_KEYS_URL` |
 //! | `failover` | Repeating a plain HTTP request on another server |
 //! | `envelope`, `body` | A relayed call, and its response stream |
 //! | `access`, `account` | The server's side: what the call may do, and the etcd user that it runs as |
@@ -14,3 +15,4 @@ pub mod envelope;
 pub(crate) mod failover;
 pub(crate) mod relay;
 mod unread;
+pub(crate) mod url;

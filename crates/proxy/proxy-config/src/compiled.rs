@@ -21,6 +21,7 @@ pub use crate::kind::listener::{
 };
 pub use crate::kind::plugin::Plugin;
 pub use crate::kind::service::caller::{Caller, EDGE};
+pub use crate::kind::service::keys::KeysHome;
 pub use crate::kind::service::port::{PortRef, ServicePort};
 pub use crate::kind::service::static_instance::StaticInstance;
 pub use crate::kind::service::user::UnixUser;

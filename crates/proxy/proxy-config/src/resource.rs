@@ -5,7 +5,7 @@
 pub use crate::kind::cluster::ClusterSpec;
 pub use crate::kind::cluster::endpoint::EndpointSpec;
 pub use crate::kind::defaults::DefaultsSpec;
-pub use crate::kind::key_policy::{KeyHistorySpec, KeyPolicySpec};
+pub use crate::kind::key_policy::{KeyHistorySpec, KeyPolicySpec, KeyValues};
 pub use crate::kind::listener::passthrough::{TlsMatchSpec, TlsRouteSpec};
 pub use crate::kind::listener::{ListenerProtocol, ListenerSpec};
 pub use crate::kind::plugin::PluginSpec;
@@ -15,6 +15,7 @@ pub use crate::kind::rollout_policy::{
 };
 pub use crate::kind::secret::SecretSpec;
 pub use crate::kind::service::ServiceSpec;
+pub use crate::kind::service::keys::{KeysAccess, KeysPrefixSpec, KeysSpec};
 pub use crate::kind::service::port::{NamedPortSpec, PortName, PortSpec, ServiceProtocolSpec};
 pub use crate::kind::service::static_instance::StaticInstanceSpec;
 pub use crate::kind::settings::checker::ValueChecker;

@@ -266,6 +266,8 @@ macro_rules! numbers {
 
 /// The newtype name of a field whose short form is a port number. `deserialize_any` takes only text.
 pub const PORT_OR_MAP: &str = "PortOrMap";
+/// The same for a field whose short form is a boolean.
+pub const BOOLEAN_OR_MAP: &str = "BooleanOrMap";
 
 impl<'de> Deserializer<'de> for Decoder<'_> {
     type Error = DecodeError;
@@ -326,8 +328,11 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
     ) -> Result<V::Value, DecodeError> {
         match name {
             json::ANY_VALUE => visitor.visit_str(&json::to_json(self.node).to_string()),
-            PORT_OR_MAP if matches!(self.node.value, Value::Map(_)) => self.fields(None, visitor),
+            PORT_OR_MAP | BOOLEAN_OR_MAP if matches!(self.node.value, Value::Map(_)) => {
+                self.fields(None, visitor)
+            }
             PORT_OR_MAP => self.deserialize_u16(visitor),
+            BOOLEAN_OR_MAP => self.deserialize_bool(visitor),
             _ => visitor.visit_newtype_struct(self),
         }
     }

@@ -198,8 +198,11 @@ pub enum NodeMessage {
 pub struct Keys {
     /// The address of etcd's API, in the service's network.
     pub endpoint: SocketAddr,
-    /// The prefix that it may read and write.
+    /// The prefix of its keys.
     pub prefix: String,
+    /// The path of its keys over HTTP. A node of version 0.6 has only the general one.
+    #[serde(default)]
+    pub path: Option<String>,
 }
 
 /// A request to run a command or a container as a service.

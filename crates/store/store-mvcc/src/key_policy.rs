@@ -18,6 +18,8 @@ pub struct KeyPolicy {
     pub prefix: Bytes,
     /// How many earlier versions each key keeps, if the policy has a history.
     pub versions: Option<u64>,
+    /// Whether it has `values: json`.
+    pub is_json: bool,
     /// The total length of those keys and their current values.
     pub size: u64,
 }
@@ -41,6 +43,11 @@ impl KeyPolicy {
         matching.max_by_key(|it| it.prefix.len())
     }
 
+    /// Whether a policy declares that a key, or all keys of a prefix, hold JSON.
+    pub fn holds_json(policies: &[Self], key: &[u8]) -> bool {
+        policies.iter().any(|it| it.is_json && it.covers(key))
+    }
+
     /// Leaves `size` at 0. Admission has validated the resource.
     pub(crate) fn parse(source: &SharedKeyValue) -> Option<Self> {
         let resource: Value = serde_json::from_slice(source.value()).ok()?;
@@ -51,6 +58,7 @@ impl KeyPolicy {
             versions: history
                 .is_object()
                 .then(|| history["versions"].as_u64().unwrap_or(VERSIONS)),
+            is_json: resource["values"] == "json",
             size: 0,
         })
     }

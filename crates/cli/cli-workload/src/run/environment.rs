@@ -121,11 +121,9 @@ pub(super) fn for_keys(
     current: impl Fn(&str) -> Option<String>,
 ) -> Vec<(&'static str, String)> {
     let (endpoint, prefix) = (keys.endpoint, keys.prefix.trim_end_matches('/'));
+    let path = (keys.path.clone()).unwrap_or_else(|| format!("/v1/keys/{prefix}"));
     let mut variables = vec![
-        (
-            "SKEIN_KEYS_URL",
-            format!("http://{endpoint}/v1/keys/{prefix}"),
-        ),
+        ("SKEIN_KEYS_URL", format!("http://{endpoint}{path}")),
         ("SKEIN_KEYS_ENDPOINT", format!("http://{endpoint}")),
         ("SKEIN_KEYS_PREFIX", keys.prefix.clone()),
     ];

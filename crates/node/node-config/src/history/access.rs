@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ConfigRevision, KEY_POLICY_PREFIX};
+use proxy_config::compiled::KeysHome;
 use store_api::verdict::Proposed;
 use store_mvcc::{Access as Grant, Caller, Command, DeleteOp, Image, KeyRange, Op, TxnOp};
 use store_server::auth_error;
@@ -52,6 +53,12 @@ impl<'a> Access<'a> {
 
     pub fn may_read_namespace(&self, namespace: &str) -> bool {
         self.reads(&KeyRange::prefix(prefix_of(namespace)))
+    }
+
+    /// Whether the caller itself has the permission that `home` gives a Service.
+    pub(crate) fn may_use(&self, home: &KeysHome) -> bool {
+        let range = KeyRange::prefix(home.prefix.clone());
+        self.reads(&range) && (!home.is_writable || self.writes(range))
     }
 
     pub fn reads_all(&self) -> bool {

@@ -15,13 +15,13 @@ use node_config::migration;
 use node_trust::identity::local::LocalIdentity;
 use node_trust::identity::verifier::{MeshCaller, Verdict, Verifier};
 use parking_lot::Mutex;
-use proxy_config::compiled::ResourceName;
+use proxy_config::compiled::{KeysHome, ResourceName};
 use proxy_config::resource::Spec;
 use proxy_config::{ConfigSet, Kind, ResourceId};
 use rpc::{Answering, Call, CommonName, Handler};
 use store_api::verdict::Proposed;
 use store_mvcc::Image;
-use store_server::{Operation, OwnLeasesOnly, StoreServer, reject, rejection};
+use store_server::{LeaderDeadline, Operation, OwnLeasesOnly, StoreServer, reject, rejection};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::Response;
@@ -34,6 +34,9 @@ use crate::permission::{self, Candidate, LocalUser, Refusal};
 
 /// How often a call that is still open is authorized again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a call updates the service's account, which concurrent calls may be changing too.
+const UPDATES_MAX: usize = 3;
 
 /// At this many parsed Services, the cache starts over.
 const PARSED_MAX: usize = 4096;
@@ -63,7 +66,7 @@ const METHODS: &[(&str, &[&str])] = &[
         ],
     ),
     ("keyspb.Keys", &["History", "PlanRestore", "Commit"]),
-    ("keyspb.Previews", &["Check"]),
+    ("keyspb.Previews", &["Check", "Describe"]),
     ("keyspb.KeyChanges", &["History", "PlanRestore", "Commit"]),
     ("v3lockpb.Lock", &["Lock", "Unlock"]),
     (
@@ -104,6 +107,8 @@ struct Claim {
     node: MeshCaller,
     service: ResourceName,
     server: StoreServer,
+    /// The `keys.prefix` under which the call was admitted.
+    declared: Option<KeysHome>,
 }
 
 impl Handler for KeyAccess {
@@ -153,11 +158,12 @@ impl KeyAccess {
     }
 
     async fn admit(&self, head: &Parts) -> Result<Claim, Status> {
-        let claim = self.claim(head)?;
+        let mut claim = self.claim(head)?;
         let Claim {
             node,
             service,
             server,
+            ..
         } = &claim;
         rpc::identify_client(node.record.name.as_str());
         if let Some(observer) = rpc::observer(&head.extensions) {
@@ -177,12 +183,38 @@ impl KeyAccess {
             }
         }
         let deadline = server.leader_deadline(&MetadataMap::from_headers(head.headers.clone()));
-        if self.check(&claim, &server.store().image()).is_err() {
-            // This server may lag behind the node.
-            self.check(&claim, &server.linearizable_image(deadline).await?)?;
-        }
-        account::ensure(server, service, &self.audit, deadline).await?;
+        claim.declared = self.prepare_account(&claim, deadline).await?;
         Ok(claim)
+    }
+
+    /// Checks the claim, and makes the service's account match the `keys.prefix` that it returns.
+    async fn prepare_account(
+        &self,
+        claim: &Claim,
+        deadline: LeaderDeadline,
+    ) -> Result<Option<KeysHome>, Status> {
+        let Claim {
+            service, server, ..
+        } = claim;
+        let plan = |image: Image| {
+            let declared = self.check(claim, &image)?;
+            let steps = account::missing_steps(image.auth(), service, declared.as_ref());
+            Ok::<_, Status>((declared, steps))
+        };
+        if let Ok((declared, steps)) = plan(server.store().image())
+            && steps.is_empty()
+        {
+            return Ok(declared);
+        }
+        // This server may lag behind the node.
+        for _ in 0..=UPDATES_MAX {
+            let (declared, steps) = plan(server.linearizable_image(deadline).await?)?;
+            if steps.is_empty() {
+                return Ok(declared);
+            }
+            account::submit(server, service, steps, &self.audit, deadline).await?;
+        }
+        Err(keys_changed())
     }
 
     fn claim(&self, head: &Parts) -> Result<Claim, Status> {
@@ -206,11 +238,17 @@ impl KeyAccess {
                 .cloned()
                 .ok_or_else(denied)?,
             server: server.clone(),
+            declared: None,
         })
     }
 
-    /// Checks the claim against the committed Service. The node vouches for the Unix user.
-    fn check(&self, Claim { node, service, .. }: &Claim, image: &Image) -> Result<(), Status> {
+    /// Checks the claim against the committed Service, and returns its `keys.prefix`. The node
+    /// vouches for the Unix user.
+    fn check(
+        &self,
+        Claim { node, service, .. }: &Claim,
+        image: &Image,
+    ) -> Result<Option<KeysHome>, Status> {
         let denied = |refusal| Status::permission_denied(format!("skein: {refusal}"));
         let id = ResourceId {
             kind: Kind::Service,
@@ -242,7 +280,7 @@ impl KeyAccess {
             }
         }
         match config.resource(&id).map(|it| &it.spec) {
-            Some(Spec::Service(spec)) if spec.keys => Ok(()),
+            Some(Spec::Service(spec)) if spec.keys.is_enabled() => Ok(spec.keys.declared()),
             _ => Err(account::disabled(service)),
         }
     }
@@ -254,7 +292,13 @@ impl KeyAccess {
         poll_fn(|context| {
             while rechecks.poll_tick(context).is_ready() {}
             let checked = self.check(&claim, &claim.server.store().image());
-            checked.err().map_or(Poll::Pending, Poll::Ready)
+            match (checked, &claim.declared) {
+                (Err(denial), _) => Poll::Ready(denial),
+                (Ok(None), None) => Poll::Pending,
+                (Ok(Some(now)), Some(admitted)) if now.covers(admitted) => Poll::Pending,
+                // The account may still have the earlier prefix, until the next call.
+                (Ok(_), _) => Poll::Ready(keys_changed()),
+            }
         })
         .await
     }
@@ -263,6 +307,10 @@ impl KeyAccess {
 /// Whether the call's effect would outlast it. A cancelled wait for a lock or an election has none.
 fn may_write(call: &Call) -> bool {
     matches!(Operation::of(call), Operation::Method { name, .. } if WRITES.contains(&name))
+}
+
+fn keys_changed() -> Status {
+    Status::unavailable("skein: the Service's `keys` have changed; repeat the call")
 }
 
 /// A denial would claim that the write was not applied.

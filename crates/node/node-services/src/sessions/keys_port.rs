@@ -27,7 +27,7 @@ use tonic::body::Body;
 use super::callers::CallerTable;
 use crate::catalog::Catalog;
 use crate::keys::relay::{NodeIdentity, Relay};
-use crate::keys::{account, failover};
+use crate::keys::{account, failover, url};
 
 /// The connections of one [`Source`]. As many again get an error, and any further ones are closed.
 const CONNECTIONS_MAX: usize = 256;
@@ -107,8 +107,13 @@ impl KeysPort {
 
     /// Opens the port once a Service needs it.
     async fn bind(&self, mut catalog: Catalog) -> Option<TcpListener> {
-        let is_needed =
-            |it: &Arc<ActiveConfig>| it.compiled.config.services.values().any(|it| it.keys);
+        let is_needed = |it: &Arc<ActiveConfig>| {
+            it.compiled
+                .config
+                .services
+                .values()
+                .any(|it| it.keys.is_some())
+        };
         drop(catalog.active.wait_for(is_needed).await.ok()?);
         let listeners = catalog.listeners.wait_for(|open| open.keys_port.is_some());
         let address = listeners.await.ok()?.keys_port?;
@@ -200,8 +205,8 @@ impl Connections {
 
     async fn serve_http(self, stream: TcpStream, relay: Result<Arc<Relay>, Status>) {
         let _ = stream.set_nodelay(true);
-        let service = service_fn(move |request: Request<Incoming>| {
-            let relay = relay.clone().and_then(|relay| self.admit(relay, &request));
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            let relay = self.admit(relay.clone(), &mut request);
             respond(relay, request.map(Body::new))
         });
         let mut builder = auto::Builder::new(TokioExecutor::new());
@@ -214,16 +219,24 @@ impl Connections {
             .await;
     }
 
-    fn admit(&self, relay: Arc<Relay>, request: &Request<Incoming>) -> Result<Arc<Relay>, Status> {
+    /// Also translates `$SKEIN_KEYS_URL`, even for a refusal, whose format depends on the path.
+    fn admit(
+        &self,
+        relay: Result<Arc<Relay>, Status>,
+        request: &mut Request<Incoming>,
+    ) -> Result<Arc<Relay>, Status> {
+        let config = self.catalog.config();
+        let service = relay.as_ref().ok().map(|it| &it.service);
+        let home = service.and_then(|it| config.services.get(it)?.keys.as_ref());
+        url::translate(request.uri_mut(), home.map_or("", |it| &it.prefix));
+        let relay = relay?;
         if request.headers().contains_key(header::ORIGIN) {
             return Err(Status::permission_denied(
                 "skein: a web page may not use a service's keys",
             ));
         }
-        match self.catalog.config().services.get(&relay.service) {
-            Some(service) if service.keys => Ok(relay),
-            _ => Err(account::disabled(&relay.service)),
-        }
+        home.ok_or_else(|| account::disabled(&relay.service))?;
+        Ok(relay)
     }
 }
 

@@ -28,7 +28,7 @@ use super::workload::WorkloadFeed;
 use crate::catalog::Catalog;
 use crate::certificates::{CertificateKeeper, Hold};
 use crate::instances::{LocalInstances, Workload};
-use crate::keys::account;
+use crate::keys::url::SERVICE_PATH;
 use crate::permission::{self, LocalUser};
 use crate::settings::{LocalSettings, Member, Subscription};
 
@@ -363,15 +363,10 @@ impl Session {
     /// Reports where the service's keys are, if it has any, once the node holds that address.
     async fn announce_keys(&self, grant: &Grant, peer: &Peer) {
         let Grant { service, open, .. } = grant;
-        if !self
-            .catalog
-            .config()
-            .services
-            .get(service)
-            .is_some_and(|it| it.keys)
-        {
+        let home = (self.catalog.config().services.get(service)).and_then(|it| it.keys.clone());
+        let Some(home) = home else {
             return;
-        }
+        };
         let mut address = self.keys.address.subscribe();
         let bound = async {
             let address = address.wait_for(|it| matches!(it, Some(Ok(_)))).await;
@@ -386,9 +381,12 @@ impl Session {
             None => peer.report_if_slow(bound, reason).await,
         };
         if let Some(endpoint) = endpoint {
-            let prefix = account::prefix(service);
-            peer.send(NodeMessage::Keys(Keys { endpoint, prefix }))
-                .await;
+            let keys = Keys {
+                endpoint,
+                prefix: home.prefix,
+                path: Some(SERVICE_PATH.to_owned()),
+            };
+            peer.send(NodeMessage::Keys(keys)).await;
         }
     }
 

@@ -1,6 +1,6 @@
 //! The `KeyPolicy` kind: rules for an application's keys. The proxy does not use it.
 //!
-//! The store's state machine reads `prefix` and `history.versions` from the stored form itself.
+//! The store's state machine reads `prefix`, `values` and `history.versions` from the stored form.
 
 use std::sync::Arc;
 
@@ -36,10 +36,18 @@ pub struct KeyPolicySpec {
     /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<KeyHistorySpec>,
+    /// Declares that the values are JSON, so that `skein kv apply`, documents over HTTP and the
+    /// `document` of templates keep their types. It implies `format: json`, and is refused while a
+    /// stored value is not JSON.
+    ///
+    /// Default: the values are text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.7"))]
+    pub values: Option<KeyValues>,
     /// The format of every value. Empty values with a lease are exempt, as are the locks and
     /// elections of Skein, etcd, npm's `etcd3` and `etcd3gw`.
     ///
-    /// Default: `json` with a `schema`, otherwise unchecked.
+    /// Default: `json` with `values` or a `schema`, otherwise unchecked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<Format>,
     /// The JSON Schema that every value must satisfy.
@@ -52,6 +60,15 @@ pub struct KeyPolicySpec {
     /// Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_size: Option<Size>,
+}
+
+/// What the values of a prefix are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum KeyValues {
+    /// Every value is JSON, so `false` and `"false"` differ.
+    #[schemars(extend("x-since" = "0.7"))]
+    Json,
 }
 
 /// How much history each key keeps.
@@ -71,13 +88,19 @@ pub struct KeyHistorySpec {
 }
 
 impl KeyPolicySpec {
+    /// Whether the policy restricts what a value may be.
+    pub fn checks_values(&self) -> bool {
+        self.values.is_some() || self.format.is_some() || self.schema.is_some()
+    }
+
     /// Compiles the check of values, if the policy has one. It may block.
     ///
     /// # Errors
     /// The schema is invalid, or too expensive.
     pub fn checker(&self) -> Result<Option<ValueChecker>, String> {
         let schema = self.schema.as_ref().map(|it| &it.0);
-        let format = self.format.or_else(|| schema.map(|_| Format::Json));
+        let is_json = schema.is_some() || self.values.is_some();
+        let format = self.format.or(is_json.then_some(Format::Json));
         format.map(|it| ValueChecker::new(it, schema)).transpose()
     }
 }
@@ -90,6 +113,7 @@ impl ResourceKind for KeyPolicySpec {
         let Self {
             prefix,
             history,
+            values,
             format,
             schema,
             max_size,
@@ -114,6 +138,10 @@ impl ResourceKind for KeyPolicySpec {
             at.field("versions").in_range(*versions, 1..=VERSIONS_MAX);
             at.field("max_age").nonzero_time(*max_age);
         }
+        at.field("format").reject_if(
+            values.is_some() && format.is_some_and(|it| it != Format::Json),
+            "`values: json` implies the format `json`; remove one of the two fields",
+        );
         // A stored number would be read as the version of the stored form.
         at.field("schema").reject_if(
             schema.as_ref().is_some_and(|it| it.0.is_number()),
@@ -124,8 +152,8 @@ impl ResourceKind for KeyPolicySpec {
             "size is zero; remove `max_size` for no limit",
         );
         at.warn_if(
-            history.is_none() && format.is_none() && schema.is_none() && max_size.is_none(),
-            "the policy has no effect; set `history: {}`, `format`, `schema` or `max_size`",
+            history.is_none() && max_size.is_none() && !self.checks_values(),
+            "the policy has no effect; set `history: {}`, `values`, `format`, `schema` or `max_size`",
         );
     }
 

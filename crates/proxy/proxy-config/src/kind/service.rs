@@ -5,6 +5,7 @@
 
 pub(crate) mod caller;
 mod clusters;
+pub(crate) mod keys;
 pub(crate) mod port;
 pub(crate) mod static_instance;
 pub(crate) mod user;
@@ -39,6 +40,7 @@ use crate::value::selector::NodeSelector;
 use crate::value::service_host::{hosts_of, is_dns_label};
 use crate::value::units::Time;
 use caller::EDGE;
+use keys::{KeysHome, KeysSpec};
 use port::{DeclaredPort, PortRef, PortSpec, ServicePort, ServiceProtocolSpec};
 use static_instance::{StaticInstance, StaticInstanceSpec};
 use user::UnixUser;
@@ -91,12 +93,12 @@ pub struct ServiceSpec {
     /// Default: any host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub egress: Option<Vec<EgressRule>>,
-    /// Lets the service read and write the keys below `/skein/keys/NAMESPACE/NAME/` through its node,
-    /// with any etcd client and without credentials.
+    /// Lets the service use keys through its node, over HTTP or with any etcd client, and without
+    /// credentials. With `true`, it may read and write those below `/skein/keys/NAMESPACE/NAME/`.
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub keys: bool,
+    pub keys: KeysSpec,
     /// The namespaces whose listeners and edge routes may call the Service, besides its own and
     /// `default`.
     ///
@@ -198,6 +200,7 @@ impl ResourceKind for ServiceSpec {
             .max_entries(egress.len(), EGRESS_RULES_MAX, "use wildcards or networks");
         at.field("edge_namespaces")
             .unique(self.edge_namespaces.iter().flatten());
+        self.keys.validate(at.field("keys"));
         let ports = self.declared_ports();
         let nodes = metadata.nodes.as_ref();
         StaticInstanceSpec::validate_all(&self.instances, nodes, &ports, at.field("instances"));
@@ -287,7 +290,7 @@ impl ResourceKind for ServiceSpec {
             probe_mode: self.probe_mode(),
             probe_port,
             egress: self.egress.as_deref().map(Arc::from),
-            keys: self.keys,
+            keys: self.keys_home(&context.resource.name()),
             outbound: all_ports[0].outbound.clone(),
             local: all_ports[0].local.clone(),
             all_ports,
@@ -299,6 +302,11 @@ impl ServiceSpec {
     /// Whether no port takes HTTP.
     pub(crate) fn is_tcp(&self) -> bool {
         self.declared_ports().iter().all(DeclaredPort::is_tcp)
+    }
+
+    /// The keys of the Service with this name, if it has any.
+    pub fn keys_home(&self, service: &ResourceName) -> Option<KeysHome> {
+        self.keys.home(service)
     }
 
     /// At least one port, starting with the default one.
@@ -380,8 +388,8 @@ pub struct Service {
     probe_port: usize,
     /// The outside hosts that its workloads may reach; `None` allows all.
     pub egress: Option<Arc<[EgressRule]>>,
-    /// Whether it may use its keys in the store.
-    pub keys: bool,
+    /// Its keys in the store, if it has any.
+    pub keys: Option<KeysHome>,
     /// The upgrades of the default route.
     pub upgrades: Upgrades,
     /// The retry policy of the default route.

@@ -33,7 +33,7 @@ impl Resource {
 
     /// Whether this is a Service with `keys`.
     pub(crate) fn has_keys(&self) -> bool {
-        matches!(&self.spec, Spec::Service(spec) if spec.keys)
+        matches!(&self.spec, Spec::Service(spec) if spec.keys.is_enabled())
     }
 
     pub(crate) fn marked_as_confined(&self) -> Self {

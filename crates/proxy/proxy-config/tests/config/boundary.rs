@@ -107,6 +107,10 @@ const UNCHECKED: &[(&str, &str)] = &[
         OverrideSpec.env OverrideSpec.files MaintenanceSpec.path MaintenanceSpec.root",
     ),
     (
+        "admission checks it against the author's own permissions",
+        "KeysPrefixSpec.prefix",
+    ),
+    (
         "a file of CA certificates is public, and is never sent",
         "ClientCertificateSpec.trusted_ca ClusterTlsSpec.trusted_ca JwksSpec.trusted_ca
         OidcSpec.trusted_ca",

@@ -16,8 +16,15 @@ struct Walk<'a> {
 
 impl Walk<'_> {
     fn visit(&mut self, schema: &Value, path: &str) {
-        let since = schema["x-since"].as_str();
-        if since.is_some_and(|since| since.parse::<Version>().unwrap() > self.release) {
+        let is_newer = |schema: &Value| {
+            let since = schema["x-since"].as_str();
+            since.is_some_and(|since| since.parse::<Version>().unwrap() > self.release)
+        };
+        // A new long form of an old field is recognized by a field that it requires.
+        let mut required = schema["required"].as_array().into_iter().flatten();
+        if is_newer(schema)
+            || required.any(|name| is_newer(&schema["properties"][name.as_str().unwrap()]))
+        {
             return;
         }
         self.found.insert(path.to_owned());
@@ -86,5 +93,16 @@ fn a_new_field_waits_for_its_version() {
             [usize::from(waits), 0],
             "{field}"
         );
+    }
+}
+
+#[test]
+fn only_the_new_form_of_a_field_waits() {
+    for (keys, errors) in [("true", 0), ("{prefix: shop/}", 1)] {
+        let yaml = format!("{{kind: Service, name: shop, keys: {keys}}}");
+        let resource = parse_documents("test", &yaml).unwrap().remove(0);
+        let (key, value) = (resource.key(), resource.canonical_json());
+        let found = newer_than("0.6".parse().unwrap(), &key, &value);
+        assert_eq!(found.len(), errors, "{found:?}");
     }
 }

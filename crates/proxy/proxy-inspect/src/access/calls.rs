@@ -11,7 +11,7 @@ use proxy_config::authorization::{
     AuthorizationSpec, Call, CallRequest, CallRuleSpec, CallerPattern, Login, Policy, Reason,
 };
 use proxy_config::compiled::{Caller, ResourceName};
-use proxy_config::resource::{NodeSelector, ServiceSpec, Spec};
+use proxy_config::resource::{KeysSpec, NodeSelector, ServiceSpec, Spec};
 use proxy_config::{ConfigSet, Kind, ResourceId};
 
 use super::clients::{clients, is_specific};
@@ -356,9 +356,7 @@ fn service_gaps(old: &ServiceSpec, new: &ServiceSpec) -> Vec<Gap> {
     if *user != old.user {
         gaps.push(Gap::grant("user", "another Unix user may now run it"));
     }
-    if *keys && !old.keys {
-        gaps.push(Gap::grant("keys", "may now use its keys in the store"));
-    }
+    gaps.extend(keys_gap(&old.keys, keys));
     let [before, after] =
         [&old.edge_namespaces, edge_namespaces].map(|it| it.as_deref().unwrap_or_default());
     for name in added(before, after) {
@@ -368,6 +366,17 @@ fn service_gaps(old: &ServiceSpec, new: &ServiceSpec) -> Vec<Gap> {
         ));
     }
     gaps
+}
+
+fn keys_gap(old: &KeysSpec, new: &KeysSpec) -> Option<Gap> {
+    let Some(home) = new.declared() else {
+        let is_new = new.is_enabled() && old != new;
+        return is_new.then(|| Gap::grant("keys", "may now use its keys in the store"));
+    };
+    let verb = if home.is_writable { "write" } else { "read" };
+    let text = format!("may now {verb} the keys below {}", home.prefix);
+    let is_known = old.declared().is_some_and(|it| it.covers(&home));
+    (!is_known).then(|| Gap::grant("keys", text))
 }
 
 fn egress_gap(old: &[EgressRule], new: &EgressRule) -> Option<Gap> {

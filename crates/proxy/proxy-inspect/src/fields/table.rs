@@ -44,7 +44,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
         Settings: schemas unchecked
         Cluster: edge_namespaces
         GrantSpec: ports hosts skip_filters
-        KeyPolicy: kind prefix history format max_size
+        KeyPolicy: kind prefix history values format max_size
         KeyHistorySpec: versions max_age
         RolloutPolicy: kind stage_by_default stages bake min_requests traffic_timeout
             on_low_traffic hold_timeout confirm_not_judged watch thresholds
