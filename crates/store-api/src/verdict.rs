@@ -16,6 +16,14 @@ pub const CONFIG_REFUSED: &str = "skein: config refused";
 /// `ResourceExhausted` for its size limit, and otherwise `InvalidArgument`.
 pub const KEY_POLICY_REFUSED: &str = "skein: KeyPolicy/";
 
+/// The prefix of every message that refuses to make a Service's document unreadable. The code is
+/// `FailedPrecondition`.
+pub const DOCUMENT_REFUSED: &str = "skein: this write would break the document";
+
+/// The request metadata with which a put or a transaction asks for that refusal, which etcd's
+/// clients do not get. Its value is ignored.
+pub const CHECK_DOCUMENTS_KEY: &str = "skein-check-documents";
+
 /// The gRPC metadata key that states whether a failed write was proposed.
 pub const PROPOSED_KEY: &str = "skein-proposed";
 

@@ -156,6 +156,9 @@ pub struct CommitRequest {
     pub writes: ::prost::alloc::vec::Vec<Write>,
     #[prost(message, optional, tag = "2")]
     pub unchanged: ::core::option::Option<Unchanged>,
+    /// Writes even if a Service could no longer read its keys as one document. Since 0.7.
+    #[prost(bool, tag = "3")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Write {
@@ -195,6 +198,20 @@ pub struct CheckResponse {
     /// read. Empty if there is a refusal.
     #[prost(string, repeated, tag = "2")]
     pub unchecked_sizes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeResponse {
+    /// The prefixes whose values a KeyPolicy declares as JSON: the requested one, or else longer ones.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub json_prefixes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Whether any of the keys belong to a Service.
+    #[prost(bool, tag = "2")]
+    pub has_service: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AnnotatedHistory {
@@ -737,6 +754,14 @@ pub mod previews_server {
         ) -> impl Future<
             Output = Result<tonic::Response<super::CheckResponse>, tonic::Status>,
         > + Send;
+        /// Reports how the keys below a prefix form a document. The caller must be allowed to read them.
+        /// Since 0.7.
+        fn describe(
+            &self,
+            request: tonic::Request<super::DescribeRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DescribeResponse>, tonic::Status>,
+        > + Send;
     }
     /// Dispatches the calls of the service to a [`Previews`].
     #[derive(Debug)]
@@ -783,6 +808,13 @@ pub mod previews_server {
                         call,
                         limits,
                         move |request| async move { inner.check(request).await },
+                    )
+                }
+                "Describe" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.describe(request).await },
                     )
                 }
                 _ => rpc::no_such_method(&call),
@@ -901,6 +933,29 @@ pub mod previews_client {
             let path = http::uri::PathAndQuery::from_static("/keyspb.Previews/Check");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("keyspb.Previews", "Check"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports how the keys below a prefix form a document. The caller must be allowed to read them.
+        /// Since 0.7.
+        pub async fn describe(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/keyspb.Previews/Describe");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("keyspb.Previews", "Describe"));
             self.inner.unary(req, path, codec).await
         }
     }

@@ -11,6 +11,7 @@ mod alarms;
 mod auth;
 mod compaction;
 mod corruption;
+mod document;
 #[cfg(test)]
 mod fixture;
 mod forward;

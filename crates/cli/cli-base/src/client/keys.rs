@@ -1,16 +1,18 @@
 //! Typed calls of `keyspb.Keys`: the history of applications' keys, and the store's usage.
 
+use bytes::Bytes;
+use key_document::Encoding;
 use store_api::errors;
 use store_api::keyspb::key_changes_client::KeyChangesClient;
 use store_api::keyspb::keys_client::KeysClient;
 use store_api::keyspb::previews_client::PreviewsClient;
 use store_api::keyspb::{
-    AnnotatedCommit, AnnotatedCommitResponse, AnnotatedHistory, CommitRequest, EraseRequest,
-    EraseResponse, HistoryRequest, HistoryResponse, PartialRestore, PlanRestoreRequest,
-    UsageRequest,
+    AnnotatedCommit, AnnotatedCommitResponse, AnnotatedHistory, CommitRequest, DescribeRequest,
+    DescribeResponse, EraseRequest, EraseResponse, HistoryRequest, HistoryResponse, PartialRestore,
+    PlanRestoreRequest, UsageRequest,
 };
 use store_client::{CallChannel, Client, ClientError};
-use tonic::Code;
+use tonic::{Code, Status};
 
 use crate::error::{CommandError, ErrorKind};
 use crate::output::escape;
@@ -18,6 +20,41 @@ use crate::output::escape;
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// How many prefixes the error of a full store names.
 const LISTED_PREFIXES_MAX: usize = 3;
+
+/// The encoding that a `KeyPolicy` declares for all of `prefix`. A text prefix can contain JSON
+/// prefixes, which [`describe`] lists.
+pub async fn encoding(store: &Client, prefix: &[u8]) -> Result<Encoding, CommandError> {
+    let described = describe(store, prefix).await?;
+    let is_json = described.json_prefixes.iter().any(|it| it == prefix);
+    Ok(if is_json {
+        Encoding::Json
+    } else {
+        Encoding::Text
+    })
+}
+
+/// How the keys below `prefix` form a document. The caller must be allowed to read them.
+pub async fn describe(store: &Client, prefix: &[u8]) -> Result<DescribeResponse, ClientError> {
+    let call = |channel| async move {
+        let prefix = Bytes::copy_from_slice(prefix);
+        let request = DescribeRequest { prefix };
+        match PreviewsClient::new(channel).describe(request).await {
+            Err(status) if is_unknown_method(&status) => Ok(DescribeResponse::default()),
+            response => Ok(response?.into_inner()),
+        }
+    };
+    Box::pin(store.read(call)).await
+}
+
+/// A server of 0.6 declares nothing. It denies a viewer or a Service every method that it does not
+/// know, but not with the error that etcd has for a key.
+fn is_unknown_method(status: &Status) -> bool {
+    match status.code() {
+        Code::Unimplemented => true,
+        Code::PermissionDenied => status.message().starts_with("skein: permission denied"),
+        _ => false,
+    }
+}
 
 /// Reads one page of changes, newest first.
 pub async fn history(

@@ -20,7 +20,7 @@ pub(super) use self::control::{is_repetition, refusal_in};
 const ROUTINE: &[(&str, &[&str])] = &[
     ("KV", &["Range", "RangeStream"]),
     ("Keys", &["History", "PlanRestore", "Search", "Usage"]),
-    ("Previews", &["Check"]),
+    ("Previews", &["Check", "Describe"]),
     ("KeyChanges", &["History", "PlanRestore"]),
     ("Watch", &["Watch"]),
     (

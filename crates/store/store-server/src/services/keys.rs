@@ -130,6 +130,17 @@ impl Previews for KeysService {
         });
         checked.await.map(Response::new)
     }
+
+    async fn describe(
+        &self,
+        request: Request<pb::DescribeRequest>,
+    ) -> Result<Response<pb::DescribeResponse>, Status> {
+        // It scans no keys, so it does not wait behind the checks.
+        let deadline = LeaderDeadline::of(request.metadata(), &self.limits);
+        let image = self.reader.linearizable(deadline).await?;
+        let (caller, prefix) = (caller_of(&request), &request.get_ref().prefix);
+        preview::describe(&image, &caller, prefix).map(Response::new)
+    }
 }
 
 impl KeyChanges for KeysService {

@@ -48,6 +48,8 @@ pub(super) struct Plan {
     pub(super) warning: Option<String>,
     /// Whether keys that change after the preview are left alone, instead of failing the commit.
     pub(super) skips_changed: bool,
+    /// Whether to write even if a Service could no longer read its keys as one document.
+    pub(super) force: bool,
     pub(super) report: PlanReport,
     /// Each write, and what its key holds now.
     writes: Vec<(Write, Content)>,
@@ -156,6 +158,7 @@ impl Plan {
         let mut request = CommitRequest {
             writes: Vec::new(),
             unchanged: self.unchanged,
+            force: self.force,
         };
         for (write, current) in self.writes {
             let change = Difference::new(write.key.clone(), current, content(write.value.clone()));

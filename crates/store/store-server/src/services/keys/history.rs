@@ -166,7 +166,11 @@ fn plan_writes(
         prefix: selection.key,
         revision: image.revision(),
     });
-    plan.commit = Some(pb::CommitRequest { writes, unchanged });
+    plan.commit = Some(pb::CommitRequest {
+        writes,
+        unchanged,
+        force: false,
+    });
     Ok(plan)
 }
 

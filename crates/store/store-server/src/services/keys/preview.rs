@@ -1,11 +1,28 @@
-//! `Previews.Check`: runs the checks of a commit on this node, and proposes nothing.
+//! `keyspb.Previews`: describes a prefix and runs the checks of a commit, and proposes nothing.
 
+use bytes::Bytes;
 use store_api::keyspb as pb;
 use store_mvcc::{Caller, Command, Image, KeyRange, KeysOp, Proposal};
 use tonic::{Code, Status};
 
 use super::commit;
+use crate::document::Encodings;
+use crate::request::response::auth_error;
 use crate::write::{TxnLimit, Writer};
+
+pub(super) fn describe(
+    image: &Image,
+    caller: &Caller,
+    prefix: &Bytes,
+) -> Result<pb::DescribeResponse, Status> {
+    let range = KeyRange::prefix(prefix.clone());
+    let authorized = image.auth().check_read(caller, &range);
+    authorized.map_err(auth_error)?;
+    Ok(pb::DescribeResponse {
+        json_prefixes: Encodings::declared(image, prefix).json_prefixes,
+        ..Default::default()
+    })
+}
 
 /// Blocks.
 pub(super) fn check(

@@ -20,7 +20,7 @@ fn create(keys: &[&str]) -> CommitRequest {
     });
     CommitRequest {
         writes: writes.collect(),
-        unchanged: None,
+        ..Default::default()
     }
 }
 

@@ -19,7 +19,7 @@ fn create(key: &str, value: &str) -> Write {
 fn request(writes: impl Into<Vec<Write>>) -> CommitRequest {
     CommitRequest {
         writes: writes.into(),
-        unchanged: None,
+        ..Default::default()
     }
 }
 

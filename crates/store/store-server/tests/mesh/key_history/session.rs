@@ -188,7 +188,7 @@ impl Session {
         let request = self.request(AnnotatedCommit {
             commit: Some(CommitRequest {
                 writes: keys.iter().map(write).collect(),
-                unchanged: None,
+                ..Default::default()
             }),
             message: message.to_owned(),
         });
