@@ -112,6 +112,8 @@ enum Parts {
         entries: Vec<Entry>,
         seen: HashSet<Box<str>>,
         key: Option<(Box<str>, Position)>,
+        /// The index of the merge key. In quotes, as in JSON, `<<` is an ordinary key.
+        merge: Option<usize>,
     },
 }
 
@@ -159,6 +161,7 @@ impl Composer {
                     entries: Vec::new(),
                     seen: HashSet::new(),
                     key: None,
+                    merge: None,
                 };
                 self.start(parts, anchor_id, position)?;
             }
@@ -173,7 +176,7 @@ impl Composer {
                 };
                 let value = match parts {
                     Parts::List(items) => Value::List(items),
-                    Parts::Map { entries, .. } => Value::Map(merged(entries)),
+                    Parts::Map { entries, merge, .. } => Value::Map(merged(entries, merge)),
                 };
                 self.close(Node::new(value, position), anchor)?;
             }
@@ -240,20 +243,28 @@ impl Composer {
             None if node.is_null() => {}
             None => self.documents.push(node),
             Some(Parts::List(items)) => items.push(node),
-            Some(Parts::Map { entries, seen, key }) => match key.take() {
+            Some(Parts::Map {
+                entries,
+                seen,
+                key,
+                merge,
+            }) => match key.take() {
                 Some((key, position)) => entries.push(Entry {
                     key,
                     position,
                     node,
                 }),
                 None => {
-                    let Value::Scalar(text, _) = node.value else {
+                    let Value::Scalar(text, style) = node.value else {
                         let text = "a list or map cannot be a key; use a string";
                         return Err(SyntaxError::new(text, node.position));
                     };
                     if !seen.insert(text.clone()) {
                         let text = format!("`{text}` is given twice; keep one of them");
                         return Err(SyntaxError::new(text, node.position));
+                    }
+                    if style == Style::Plain && &*text == "<<" {
+                        *merge = Some(entries.len());
                     }
                     *key = Some((text, node.position));
                 }
@@ -265,14 +276,13 @@ impl Composer {
 
 /// Resolves the merge key: `<<: *base` or `<<: [*a, *b]`. The map's own fields win, then those of
 /// the earlier source.
-fn merged(mut entries: Vec<Entry>) -> Vec<Entry> {
+fn merged(mut entries: Vec<Entry>, merge: Option<usize>) -> Vec<Entry> {
     let is_map = |node: &Node| matches!(node.value, Value::Map(_));
     let is_merge = |entry: &Entry| match &entry.node.value {
-        _ if &*entry.key != "<<" => false,
         Value::List(items) => items.iter().all(is_map),
         _ => is_map(&entry.node),
     };
-    let Some(at) = entries.iter().position(is_merge) else {
+    let Some(at) = merge.filter(|at| entries.get(*at).is_some_and(is_merge)) else {
         return entries;
     };
     let sources = match entries.remove(at).node.value {
