@@ -39,7 +39,7 @@ impl Client {
     /// The rest of each key names a field or a map entry, and `/` nests them. A map of plain values
     /// gets the whole rest as its key. A `String` gets the exact value. Numbers, booleans and enum
     /// variants may have whitespace around them, and anything else is JSON. Keys that are not UTF-8
-    /// are ignored.
+    /// are ignored, and so are those of locks, as over HTTP.
     pub fn follow<T>(&self, prefix: impl Into<String>) -> FollowRequest<T> {
         let settings = Settings {
             prefix: prefix.into(),
@@ -67,7 +67,6 @@ impl Client {
 impl<T> FollowRequest<T> {
     /// Reads every value as JSON, as `skein kv apply --values json` writes it, so that `4` and
     /// `"4"` differ. Serde's `flatten`, `tag` and `untagged` need this for strings such as `"1.10"`.
-    /// The keys of locks are not JSON, so they are ignored.
     pub fn json_values(mut self) -> Self {
         self.settings.encoding = Encoding::Json;
         self

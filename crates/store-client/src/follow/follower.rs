@@ -189,10 +189,7 @@ impl Follower {
         let offset = content.prefix.len();
         // Copies keep no response in memory.
         let name_of = |kv: &KeyValue| Some(str::from_utf8(kv.key.get(offset..)?).ok()?.to_owned());
-        // As text, the keys of locks stay: released programs may follow them to see the holders.
-        let is_included = |kv: &KeyValue| {
-            encoding == Encoding::Text || encoding.includes(&kv.key, &kv.value, kv.lease)
-        };
+        let is_included = |kv: &KeyValue| encoding.includes(&kv.key, &kv.value, kv.lease);
         match update {
             Update::Snapshot(kvs, revision) => {
                 let kvs = kvs.iter().filter(|kv| is_included(kv));

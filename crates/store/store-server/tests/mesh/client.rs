@@ -349,39 +349,23 @@ fn a_lock_passes_on_when_it_is_dropped_deleted_or_released() {
 }
 
 #[test]
-fn text_values_include_the_keys_that_are_named_after_their_lease() {
-    store_sim::test(async {
-        let mesh = Mesh::form(1).await;
-        let client = mesh.client(0);
-        let lock = client.lock("a/job").await.unwrap();
-        let followed = client.follow::<BTreeMap<String, String>>("a/");
-        let mut followed = followed.await.unwrap();
-        assert!(followed.current()[&lock.key()["a/".len()..]].contains(" pid "));
-
-        let lease = lock.lease().id();
-        let member = format!("members/{lease:x}");
-        let request = put(&format!("a/{member}"), "");
-        client.put(PutRequest { lease, ..request }).await.unwrap();
-        timeout(TTL, followed.changed()).await.unwrap();
-        assert_eq!(followed.current()[&member], "");
-    });
-}
-
-#[test]
-fn a_lock_neither_breaks_nor_wakes_the_json_values_around_it() {
+fn a_lock_neither_breaks_nor_wakes_the_config_around_it() {
     store_sim::test(async {
         let mesh = Mesh::form(1).await;
         let client = mesh.client(0);
         let written = client.keys().put("a/n", "1").await.unwrap();
         let _before = client.lock("a/first").await.unwrap();
+        let mut text = client.follow::<Numbers>("a/").await.unwrap();
         let mut json = client.follow::<Numbers>("a/").json_values().await.unwrap();
-        assert!(json.revision() >= written);
+        assert!(text.revision() >= written && json.revision() >= written);
         client.lock("a/job").await.unwrap().release().await.unwrap();
         let _after = client.lock("a/job").await.unwrap();
         let same = client.keys().put("a/n", "1").await.unwrap();
-        timeout(TTL, json.changed()).await.unwrap_err();
-        shows(&json, &[("n", 1)]).await;
-        assert_eq!(json.revision(), same);
+        for followed in [&mut text, &mut json] {
+            timeout(TTL, followed.changed()).await.unwrap_err();
+            shows(followed, &[("n", 1)]).await;
+            assert_eq!(followed.revision(), same);
+        }
         client.keys().put("a/n", "hunter2").await.unwrap();
         let error = until("the error", async || json.error()).await;
         assert!(!format!("{error} {error:?}").contains("hunter2"));
