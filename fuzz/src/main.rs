@@ -9,6 +9,7 @@ type Target = fn(&[u8]);
 
 const CRATES: &[&[(&str, Target)]] = &[
     import::fuzz::TARGETS,
+    key_document::fuzz::TARGETS,
     mesh_gossip::fuzz::TARGETS,
     mesh_identity::fuzz::TARGETS,
     node_agents::fuzz::TARGETS,

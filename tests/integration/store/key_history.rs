@@ -204,7 +204,7 @@ fn apply_and_prune(mesh: &Mesh) {
     let kv = |line: &str, input: &str| pipe(mesh, &format!("kv {line} -f - --prefix git/"), input);
     write(mesh, "put git/extra 1");
     write(mesh, "put git/lock held --ttl 1h");
-    let input = "{a: 1.10, b: {c: no}}";
+    let input = "{a: 1.10, b: {c: 'no'}}";
     let diff = kv("diff --exit-code -o json", input).exits(5).json();
     assert_eq!(diff["extra"][0]["key"], "git/extra");
     write(mesh, "put elsewhere 1");
@@ -378,7 +378,7 @@ fn a_value_beside_keys_below_it(mesh: &Mesh) {
     assert_eq!(kv("apply", "{a: 1, ab: {c: 2}}").ok().stderr, "");
     assert_stderr(kv("diff", "a: {en: hi}"), 0, "`doc/a` has both");
     assert_stderr(kv("diff", "ab: 1"), 0, "`doc/ab` has both");
-    assert_stderr(kv("diff", "{x: 1, x/y: 2}"), 0, "`doc/x` has both");
+    assert_stderr(kv("diff", "{x: 1, x/y: 2}"), 3, "`doc/x/y` has a name");
     assert_eq!(kv("diff --prune", "a: {en: hi}").ok().stderr, "");
 }
 

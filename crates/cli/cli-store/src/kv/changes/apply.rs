@@ -1,7 +1,7 @@
 //! `skein kv apply` and `skein kv diff`: keep a prefix in step with files.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
@@ -10,11 +10,11 @@ use cli_base::client::keys;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Output, escape};
-use key_document::Encoding;
+use key_document::{Conversion, Encoding};
 use store_api::keyspb::{HistoryRequest, Selection};
 use store_client::Client;
 
-use super::input::Input;
+use super::input::{Input, Target};
 use super::interaction::{blocking, invalid};
 use super::message::MessageFlag;
 use super::plan::{Mode, Plan};
@@ -28,10 +28,11 @@ const CONFLICTS_MAX: u32 = 20;
 #[command(after_help = "\
 Examples:
   skein kv apply -f keys/ --prefix shop/ --prune
-  skein kv apply -f shop.yaml --prefix shop/ --if-revision 4711
+  skein kv apply -f shop.yaml -f prod.yaml --prefix shop/ --if-revision 4711
+  skein kv export staging/ | skein kv apply -f - --strip-prefix staging/ --prefix prod/
 
-Each file of a directory is one key. In a map, values are stored as they were typed, lists as
-JSON, and nested names are joined with `/`. Keys with a lease are left alone.")]
+Each file of a directory is one key. In a map, nested names are joined with `/`. Booleans and nulls
+need a KeyPolicy with `values: json`. Keys with a lease are left alone.")]
 pub struct Apply {
     #[command(flatten)]
     source: Source,
@@ -64,24 +65,29 @@ pub struct Diff {
 
 #[derive(Debug, clap::Args)]
 struct Source {
-    /// A directory, a YAML or JSON map, the output of `kv export`, or `-` for standard input
-    #[arg(short, long, value_name = "PATH")]
-    file: PathBuf,
+    /// A YAML, JSON, TOML, .env or .properties file, a directory, the output of `kv export`, or `-`
+    /// for standard input; repeat it to override earlier ones
+    #[arg(short, long, value_name = "PATH", required = true)]
+    file: Vec<PathBuf>,
     /// The prefix of the keys, with its separator, such as `shop/`
     #[arg(long)]
     prefix: OsString,
+    /// The prefix of the keys in an export, which --prefix replaces
+    #[arg(long, value_name = "PREFIX")]
+    strip_prefix: Option<OsString>,
     /// Include the deletion of keys below the prefix that are not in the input
     #[arg(long)]
     prune: bool,
-    /// How a map's values are stored: `text`, or `json`, in which 4 and "4" differ
-    #[arg(long, value_name = "ENCODING", default_value = "text")]
-    values: Encoding,
+    /// Store a map's values as `json`, or as `text` even if they are booleans or nulls [default: as
+    /// the prefix's KeyPolicy declares]
+    #[arg(long, value_name = "ENCODING")]
+    values: Option<Encoding>,
 }
 
 impl MeshCommand for Apply {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let store = session.store();
-        let mut plan = self.source.plan(store).await?;
+        let mut plan = self.source.plan(session, output).await?;
         match self.if_revision {
             // After the plan, whose own condition covers the time from then to the commit.
             Some(revision) => check_unchanged(store, &plan.selection, revision).await?,
@@ -99,7 +105,7 @@ impl MeshCommand for Apply {
 
 impl MeshCommand for Diff {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let plan = self.source.plan(session.store()).await?;
+        let plan = self.source.plan(session, output).await?;
         let fails = self.exit_code && plan.differs();
         match plan.execute(Mode::DryRun, session, output).await {
             // A closed output must not hide a difference from the exit code.
@@ -111,14 +117,30 @@ impl MeshCommand for Diff {
 }
 
 impl Source {
-    async fn plan(&self, store: &Client) -> Result<Plan, CommandError> {
-        let selection = self.selection()?;
-        let (path, prefix) = (self.file.clone(), selection.key.clone());
-        let encoding = self.values;
-        let input = blocking(move || Input::read(&path, &prefix, encoding)).await?;
-        if self.prune && input.values.is_empty() {
+    async fn plan(&self, session: &Session, output: &mut Output<'_>) -> Result<Plan, CommandError> {
+        let (store, selection) = (session.store(), self.selection()?);
+        let conversion = match self.values {
+            Some(Encoding::Text) => Conversion::ForcedText,
+            Some(Encoding::Json) => Conversion::Json,
+            None => keys::encoding(store, &selection.key).await?.into(),
+        };
+        let export_prefix = self.strip_prefix.as_deref();
+        let target = Target {
+            prefix: selection.key.clone(),
+            export_prefix: export_prefix
+                .map(|it| separated("--strip-prefix", it))
+                .transpose()?,
+            conversion,
+            mesh_flags: session.mesh().flags.clone(),
+        };
+        let paths = self.file.clone();
+        let input = blocking(move || Input::read(&paths, &target)).await?;
+        for warning in &input.warnings {
+            output.note(&format!("warning: {warning}"));
+        }
+        if self.prune && !input.has_base {
             return Err(invalid(
-                &self.file,
+                &self.file[0],
                 "the input has no keys, so nothing was pruned; to delete them all, use \
                  `skein del --prefix`",
             ));
@@ -129,12 +151,19 @@ impl Source {
         let (mut plan, revision) =
             Plan::compare(store, selection, input.values, self.prune).await?;
         plan.warning = clash(&given, plan.extra_keys());
+        // With its types, a document is meant to be read as a whole.
+        if let Some(clash) = plan
+            .warning
+            .take_if(|_| input.has_map && conversion == Conversion::Json)
+        {
+            return Err(CommandError::new(ErrorKind::Refused, clash));
+        }
         if let Some(key) = input.hidden_keys.iter().find(|key| plan.deletes_at(key)) {
             let problem = format!(
                 "--prune would delete `{}`, whose file is hidden and so is not read; use a YAML map instead",
                 escape::line(key)
             );
-            return Err(invalid(&self.file, &problem));
+            return Err(CommandError::new(ErrorKind::Refused, problem));
         }
         plan.report.revision = Some(revision);
         plan.report.hidden_files = input.hidden_files;
@@ -142,26 +171,26 @@ impl Source {
     }
 
     fn selection(&self) -> Result<Selection, CommandError> {
-        let key = Bytes::copy_from_slice(self.prefix.as_bytes());
+        let key = separated("--prefix", &self.prefix)?;
         // An unset shell variable must not delete every other application's keys.
         if self.prune && model::SERVICE_KEYS_PREFIX.as_bytes().starts_with(&key) {
             return Err(CommandError::usage(
                 "--prune needs the prefix of one application, such as `shop/`",
             ));
         }
-        // `shop` would write `shopdb`, and prune `shopping/`.
-        if self
-            .prefix
-            .to_string_lossy()
-            .ends_with(char::is_alphanumeric)
-        {
-            return Err(CommandError::usage(format!(
-                "--prefix must end in a separator; did you mean `{}/`?",
-                escape::line(&key)
-            )));
-        }
         Ok(Selection { key, prefix: true })
     }
+}
+
+/// Refuses a prefix such as `shop`, which would write `shopdb`, and prune `shopping/`.
+fn separated(flag: &str, prefix: &OsStr) -> Result<Bytes, CommandError> {
+    if prefix.to_string_lossy().ends_with(char::is_alphanumeric) {
+        return Err(CommandError::usage(format!(
+            "{flag} must end in a separator; did you mean `{}/`?",
+            escape::line(prefix.as_bytes())
+        )));
+    }
+    Ok(Bytes::copy_from_slice(prefix.as_bytes()))
 }
 
 /// A warning if a key of the input ends up with both a value and keys below it, or below such a key.

@@ -1,19 +1,25 @@
-//! The input of `kv apply` and `kv diff`: a directory of files, a map, or an export.
+//! The input of `kv apply` and `kv diff`: directories of files, maps and exports, of which later
+//! ones override earlier ones.
+
+mod document;
+mod format;
+mod refusal;
 
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use cli_base::error::{CommandError, DiagnosticLine};
+use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::escape;
-use key_document::{Encoding, Refusal, Shape, Source, check_json, flatten};
+use key_document::{Conversion, check_json, flatten};
 use model::is_application_key;
 use proxy_syntax::expansion::ExpansionLimit;
-use proxy_syntax::tree::{Entry, Node, Position, Style, SyntaxError, Value};
-use proxy_syntax::{Diagnostic, decode_text, only_document};
 
+use self::document::{Entries, Field, by_reference, merge};
+use self::format::Parsed;
+use self::refusal::MapError;
 use super::interaction::{invalid, unreadable};
 use super::plan::{BYTES_MAX, Values};
 use crate::kv::listing::refuse_keys;
@@ -23,6 +29,16 @@ use crate::kv::transfer::file;
 const INPUT_KEYS_MAX: usize = 200_000;
 const INPUT_BYTES_MAX: usize = 256 << 20;
 
+/// Where and how the input is stored.
+pub(super) struct Target {
+    pub(super) prefix: Bytes,
+    /// The prefix of the keys in an export, if it is another one.
+    pub(super) export_prefix: Option<Bytes>,
+    pub(super) conversion: Conversion,
+    /// The flags that select this mesh, for a command that an error suggests.
+    pub(super) mesh_flags: String,
+}
+
 #[derive(Default)]
 pub(super) struct Input {
     pub(super) values: Values,
@@ -30,40 +46,82 @@ pub(super) struct Input {
     pub(super) hidden_files: Vec<String>,
     /// The keys that they stand for.
     pub(super) hidden_keys: Vec<Vec<u8>>,
-    bytes: usize,
-    /// Each key of a map repeats the names of the maps around it.
-    expansion: ExpansionLimit,
-    encoding: Encoding,
+    pub(super) warnings: Vec<String>,
+    /// Whether the first path has any keys, without those of the paths that override it.
+    pub(super) has_base: bool,
+    pub(super) has_map: bool,
 }
 
 impl Input {
-    /// Reads `path`, or standard input for `-`, as keys below `prefix`.
-    pub(super) fn read(
-        path: &Path,
-        prefix: &[u8],
-        encoding: Encoding,
-    ) -> Result<Self, CommandError> {
-        let mut input = Self {
-            encoding,
-            ..Self::default()
-        };
-        if path.as_os_str() == "-" {
-            let name = Path::new("standard input");
-            input.add_document(name, &read_limited(name, io::stdin())?, prefix)?;
-        } else if path.is_dir() {
-            let root = path.canonicalize().map_err(|it| unreadable(path, &it))?;
-            input.add_directory(&root, path, prefix)?;
-            input.hidden_files.sort();
-            input.check_relative(path, prefix)?;
-        } else {
-            input.add_document(path, &read_file(path)?, prefix)?;
+    /// Reads each of `paths`, or standard input for `-`.
+    pub(super) fn read(paths: &[PathBuf], target: &Target) -> Result<Self, CommandError> {
+        if paths.iter().filter(|it| it.as_os_str() == "-").count() > 1 {
+            return Err(CommandError::usage("`-f -` can be given only once"));
         }
-        Ok(input)
+        let mut reader = Reader::new(target);
+        for (index, path) in paths.iter().enumerate() {
+            reader.add_path(path)?;
+            reader.input.has_base |=
+                index == 0 && !(reader.input.values.is_empty() && reader.map.is_empty());
+        }
+        reader.finish()
+    }
+}
+
+struct Reader<'a> {
+    target: &'a Target,
+    input: Input,
+    /// The maps since the last directory or export, merged. They become keys only afterwards,
+    /// because their names decide which keys those are.
+    map: Entries,
+    has_export: bool,
+    bytes: usize,
+    /// Each key of a map repeats the names of the maps around it.
+    expansion: ExpansionLimit,
+}
+
+impl<'a> Reader<'a> {
+    fn new(target: &'a Target) -> Self {
+        Self {
+            target,
+            input: Input::default(),
+            map: Vec::new(),
+            has_export: false,
+            bytes: 0,
+            expansion: ExpansionLimit::default(),
+        }
     }
 
-    fn add(&mut self, key: Bytes, value: Bytes) -> Result<(), String> {
+    fn add_path(&mut self, path: &Path) -> Result<(), CommandError> {
+        if path.as_os_str() == "-" {
+            let name = Path::new("standard input");
+            return self.add_document(name, &read_limited(name, io::stdin())?);
+        }
+        if !path.is_dir() {
+            return self.add_document(path, &read_file(path)?);
+        }
+        self.flatten_map()?;
+        let root = path.canonicalize().map_err(|it| unreadable(path, &it))?;
+        let (target, mut layer) = (self.target, Values::new());
+        self.add_directory(&root, path, &target.prefix, &mut layer)?;
+        self.add_relative(layer)
+    }
+
+    fn finish(mut self) -> Result<Input, CommandError> {
+        if self.target.export_prefix.is_some() && !self.has_export {
+            return Err(CommandError::usage(
+                "--strip-prefix applies only to the output of `kv export`; leave it out",
+            ));
+        }
+        self.flatten_map()?;
+        self.input.hidden_files.sort();
+        Ok(self.input)
+    }
+
+    /// Adds a key to `layer`, which holds those of one directory, export or merged map.
+    fn add(&mut self, layer: &mut Values, key: Bytes, value: Bytes) -> Result<(), String> {
         self.bytes += key.len() + value.len();
-        if self.values.len() == INPUT_KEYS_MAX || self.bytes > INPUT_BYTES_MAX {
+        if self.input.values.len() + layer.len() == INPUT_KEYS_MAX || self.bytes > INPUT_BYTES_MAX {
             return Err(format!(
                 "the input has more than {INPUT_KEYS_MAX} keys or {} MiB; apply longer prefixes \
                  separately",
@@ -72,7 +130,7 @@ impl Input {
         }
         let problem = if !is_application_key(&key) {
             "is reserved for Skein; use another --prefix, or `skein apply` for config"
-        } else if self.values.insert(key.clone(), value).is_some() {
+        } else if layer.insert(key.clone(), value).is_some() {
             "is given twice; keep one of them"
         } else {
             return Ok(());
@@ -81,11 +139,11 @@ impl Input {
     }
 
     /// Adds a file or an exported value, whose bytes are never converted.
-    fn add_stored(&mut self, key: Bytes, value: Bytes) -> Result<(), String> {
-        if self.encoding == Encoding::Json {
+    fn add_stored(&mut self, layer: &mut Values, key: Bytes, value: Bytes) -> Result<(), String> {
+        if self.target.conversion == Conversion::Json {
             check_json(&value).map_err(|problem| format!("`{}`: {problem}", escape::line(&key)))?;
         }
-        self.add(key, value)
+        self.add(layer, key, value)
     }
 
     fn add_directory(
@@ -93,6 +151,7 @@ impl Input {
         root: &Path,
         dir: &Path,
         prefix: &[u8],
+        layer: &mut Values,
     ) -> Result<(), CommandError> {
         for entry in fs::read_dir(dir).map_err(|it| unreadable(dir, &it))? {
             let entry = entry.map_err(|it| unreadable(dir, &it))?;
@@ -100,13 +159,13 @@ impl Input {
             let kind = entry.file_type().map_err(|it| unreadable(&path, &it))?;
             let mut key = [prefix, name.as_bytes()].concat();
             if name.as_bytes().starts_with(b".") {
-                self.hidden_files.push(path.display().to_string());
-                self.hidden_keys.push(key);
+                self.input.hidden_files.push(path.display().to_string());
+                self.input.hidden_keys.push(key);
             } else if kind.is_dir() {
                 key.push(b'/');
-                self.add_directory(root, &path, &key)?;
+                self.add_directory(root, &path, &key, layer)?;
             } else if kind.is_file() || links_to_input(root, &path) {
-                let added = self.add_stored(key.into(), read_file(&path)?.into());
+                let added = self.add_stored(layer, key.into(), read_file(&path)?.into());
                 added.map_err(|problem| invalid(&path, &problem))?;
             } else {
                 return Err(invalid(
@@ -119,104 +178,69 @@ impl Input {
         Ok(())
     }
 
-    fn add_document(
-        &mut self,
-        path: &Path,
-        bytes: &[u8],
-        prefix: &[u8],
-    ) -> Result<(), CommandError> {
-        let source = path.display().to_string();
-        let refuse = |diagnostics: Vec<Diagnostic>| CommandError {
-            diagnostics: diagnostics.iter().map(DiagnosticLine::from).collect(),
-            ..invalid(path, "expected a YAML or JSON map of names to values")
-        };
-        let text = decode_text(&source, bytes).map_err(refuse)?;
-        let Some(document) = only_document(&source, "", &text).map_err(refuse)? else {
-            return Ok(());
-        };
-        if document.field("format").and_then(Node::text) == Some("skein-kv-1") {
-            for entry in file::parse(bytes).map_err(|it| invalid(path, &it))?.entries {
-                self.add_stored(entry.key, entry.value)
-                    .map_err(|it| invalid(path, &it))?;
+    fn add_document(&mut self, path: &Path, bytes: &[u8]) -> Result<(), CommandError> {
+        match format::parse(path, bytes, &mut self.input.warnings)? {
+            Parsed::Export => self.add_export(path, bytes),
+            Parsed::Map(entries) => {
+                self.input.has_map = true;
+                self.expansion.add_input(bytes.len());
+                merge(&mut self.map, entries);
+                Ok(())
             }
-            let outside = self.values.keys().filter(|key| !key.starts_with(prefix));
-            return refuse_keys(
-                outside,
-                "these keys of the export do not start with --prefix",
-            );
         }
-        let Value::Map(entries) = &document.value else {
-            return Err(refuse(Vec::new()));
-        };
-        self.expansion.add_input(text.len());
-        self.add_map(entries, prefix).map_err(|error| {
-            let location = error.position.in_file(source.as_str().into());
-            refuse(vec![Diagnostic::new("", "", &error.text).at(location)])
-        })?;
-        self.check_relative(path, prefix)
     }
 
-    fn add_map(&mut self, entries: &[Entry], prefix: &[u8]) -> Result<(), SyntaxError> {
-        let encoding = self.encoding;
-        let mut add = |field: Field<'_>, key: Vec<u8>, value: String| {
+    fn add_export(&mut self, path: &Path, bytes: &[u8]) -> Result<(), CommandError> {
+        self.flatten_map()?;
+        self.has_export = true;
+        let entries = file::parse(bytes).map_err(|it| invalid(path, &it))?.entries;
+        let (target, mut layer) = (self.target, Values::new());
+        let old = target.export_prefix.as_ref().unwrap_or(&target.prefix);
+        let message = match target.export_prefix {
+            Some(_) => "these keys of the export do not start with --strip-prefix",
+            None => {
+                "these keys of the export do not start with --prefix; to copy them there, pass \
+                 their own prefix as --strip-prefix"
+            }
+        };
+        let keys = entries.iter().map(|entry| &entry.key);
+        refuse_keys(keys.filter(|key| !key.starts_with(old)), message)?;
+        for entry in entries {
+            let key = [&target.prefix, &entry.key[old.len()..]].concat();
+            let added = self.add_stored(&mut layer, key.into(), entry.value);
+            added.map_err(|problem| invalid(path, &problem))?;
+        }
+        self.input.values.append(&mut layer);
+        Ok(())
+    }
+
+    fn flatten_map(&mut self) -> Result<(), CommandError> {
+        let (target, map) = (self.target, std::mem::take(&mut self.map));
+        let (prefix, mut layer) = (&target.prefix, Values::new());
+        let mut add = |field: &Field, key: Vec<u8>, value: String| {
             let size = key.len() - prefix.len() + value.len();
             let charged = self.expansion.charge(size);
-            let added = charged.and_then(|()| self.add(key.into(), value.into()));
-            added.map_err(|problem| MapError(SyntaxError::new(problem, field.position)))
+            let added = charged.and_then(|()| self.add(&mut layer, key.into(), value.into()));
+            added.map_err(|problem| MapError::new(field, &problem))
         };
-        flatten(fields(entries), prefix, encoding, &mut add).map_err(|error| error.0)
+        flatten(by_reference(&map), prefix, target.conversion, &mut add)
+            .map_err(|error| error.explain(target))?;
+        self.add_relative(layer)
     }
 
     /// Refuses names that all include the prefix, with which `--prune` would move every key.
-    fn check_relative(&self, path: &Path, prefix: &[u8]) -> Result<(), CommandError> {
-        let twice = prefix.repeat(2);
-        let is_relative = self.values.keys().any(|key| !key.starts_with(&twice));
-        if is_relative || prefix.is_empty() || self.values.is_empty() {
+    fn add_relative(&mut self, mut layer: Values) -> Result<(), CommandError> {
+        let twice = self.target.prefix.repeat(2);
+        let is_relative = layer.keys().any(|key| !key.starts_with(&twice));
+        if is_relative || twice.is_empty() || layer.is_empty() {
+            self.input.values.append(&mut layer);
             return Ok(());
         }
-        let problem = format!(
+        let message = format!(
             "every key would start with `{}`; names are relative to --prefix, so leave it out of them",
             escape::line(&twice)
         );
-        Err(invalid(path, &problem))
-    }
-}
-
-/// A node, and the position of its name if it has one.
-#[derive(Clone, Copy)]
-struct Field<'a> {
-    node: &'a Node,
-    position: Position,
-}
-
-fn fields(entries: &[Entry]) -> Vec<(&str, Field<'_>)> {
-    Vec::from_iter(entries.iter().map(|entry| {
-        let (node, position) = (&entry.node, entry.position);
-        (&*entry.key, Field { node, position })
-    }))
-}
-
-impl<'a> Source<'a> for Field<'a> {
-    fn shape(self) -> Shape<'a, Self> {
-        match &self.node.value {
-            // The parser reports a missing value as `~`.
-            Value::Scalar(text, Style::Plain) if matches!(&**text, "" | "~") => Shape::Missing,
-            Value::Scalar(text, Style::Plain | Style::Bare) => Shape::Plain(text),
-            Value::Scalar(text, Style::Quoted) => Shape::Quoted(text),
-            Value::List(items) => {
-                Shape::List(items.iter().map(|node| Field { node, ..self }).collect())
-            }
-            Value::Map(entries) => Shape::Map(fields(entries)),
-        }
-    }
-}
-
-struct MapError(SyntaxError);
-
-impl From<Refusal<Field<'_>>> for MapError {
-    fn from(refusal: Refusal<Field<'_>>) -> Self {
-        let text = format!("`{}` {}", escape::line(&refusal.key), refusal.problem);
-        Self(SyntaxError::new(text, refusal.node.position))
+        Err(CommandError::new(ErrorKind::Refused, message))
     }
 }
 
