@@ -42,7 +42,7 @@ const NOT_RENEWED: &str = "its lease was not renewed in time, because the store 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   skein lock /locks/migrate -- ./migrate up
-  skein lock /locks/backup --no-wait --ttl 1m -- ./backup
+  skein lock /locks/sync --no-wait --ttl 1m -- ./sync
 
 Waits for the lock, runs the command, and exits with its exit code. The command gets a fencing token
 in SKEIN_LOCK_TOKEN. If the lock is lost, or its lease is about to expire, the command and its
