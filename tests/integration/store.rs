@@ -5,6 +5,7 @@ mod disk_format;
 mod endpoints;
 mod exactly_once;
 mod full_disk;
+mod initial_policy;
 mod key_history;
 mod kv;
 mod lock;

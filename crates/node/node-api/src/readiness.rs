@@ -18,9 +18,7 @@ use proxy_config::compiled::ResourceName;
 /// Decides whether this node is ready.
 pub(crate) fn judge(status: &StatusHandle, active: &ActiveConfig, phase: Phase) -> Readiness {
     // A server that lost its disk and founded an empty mesh must not get the old mesh's traffic.
-    if !active.has_config()
-        && let Some(warning) = status.other_mesh_warning()
-    {
+    if let Some(warning) = status.mistaken_founding() {
         return Readiness::NotReady(warning);
     }
     let is_refusing = active.hold.is_some() || !active.compiled.rejected.is_empty();

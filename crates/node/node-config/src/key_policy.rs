@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use model::{KEY_POLICY_PREFIX, is_application_key};
 use proxy_config::resource::{KeyPolicySpec, Spec, ValueFormat};
-use proxy_config::{ConfigSet, Kind, Resource, parse_value};
+use proxy_config::{ConfigSet, Kind, Resource, initial_policy, parse_value};
 use proxy_syntax::Diagnostic;
 use store_mvcc::{Image, KeyRange};
 use store_server::{KeyRules, ValueCheck};
@@ -66,6 +66,9 @@ pub(crate) fn rules(stored: &[u8]) -> KeyRules {
             .as_ref()
             .and_then(|it| it.max_age)
             .map(|it| it.0),
+        is_initial: resource
+            .as_ref()
+            .is_some_and(initial_policy::has_same_rules),
         max_size: spec.max_size.map(|it| it.0),
         check: check_of(spec).map(|check| with_remedy(spec, check)),
     }
@@ -114,7 +117,10 @@ fn refuse_all(problem: String) -> ValueCheck {
 }
 
 fn has_history(config: &ConfigSet, prefix: &str) -> bool {
-    let mut policies = config.of_kind(Kind::KeyPolicy).filter_map(|it| spec_of(it));
+    // The initial policy keeps too little to stand in for a user's own.
+    let mut policies = (config.of_kind(Kind::KeyPolicy))
+        .filter(|it| prefix.is_empty() || !initial_policy::has_same_rules(it))
+        .filter_map(|it| spec_of(it));
     policies.any(|it| it.history.is_some() && prefix.starts_with(&it.prefix))
 }
 
@@ -229,5 +235,7 @@ mod tests {
         assert!(warned(&[POLICY], &[], 600)[0].contains("in 24 hours"));
         let wider = "{kind: KeyPolicy, name: all, prefix: s, history: {}}";
         assert!(warned(&[POLICY], &[wider], 600).is_empty());
+        let initial = &initial_policy::resource().to_yaml();
+        assert!(warned(&[POLICY, initial], &[initial], 600)[0].contains("in 24 hours"));
     }
 }

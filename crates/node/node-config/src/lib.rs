@@ -12,6 +12,7 @@
 pub mod admission;
 pub mod boundary;
 pub mod cache;
+pub mod first_version;
 pub mod history;
 pub mod kept;
 pub mod key_policy;

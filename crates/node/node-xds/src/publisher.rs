@@ -141,7 +141,7 @@ impl Publisher {
     /// Never returns. Dropping the future ends all streams, so that their clients fail over.
     pub async fn run(mut self) {
         // An empty snapshot would make a client that fails over delete everything.
-        if self.active.wait_for(|it| it.has_config()).await.is_err() {
+        if self.active.wait_for(|it| !it.is_blank()).await.is_err() {
             return std::future::pending().await;
         }
         let mut data_keys = self.credentials.keys.changes();

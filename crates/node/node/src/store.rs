@@ -9,6 +9,7 @@ use control_api::service::issuance_server::IssuanceServer;
 use lifecycle::Shutdown;
 use node_api::ports::Ports;
 use node_base::state::store::StoreState;
+use node_config::first_version;
 use node_mesh::membership::liveness::MemberLiveness;
 use node_mesh::membership::rejoin;
 use node_services::forward::{ForwardService, ForwardSources};
@@ -72,7 +73,7 @@ pub(crate) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Resu
         }
         Err(error) => {
             let can_rejoin = error.is_data_loss() && rejoin::has_peers(&node.info, enrolled);
-            if !can_rejoin && !node.data_plane.has_config() {
+            if !can_rejoin && node.data_plane.active.borrow().is_blank() {
                 return Err(error.into());
             }
             tracing::error!(%error, "failed to open the store; the proxy keeps serving");
@@ -172,6 +173,7 @@ async fn serve_until_disk_fails(node: &Node, ports: &Ports, store: &Store, shutd
         match secure {
             Some((identity, authority)) => {
                 if let Some(founding) = &identity.founding {
+                    first_version::commit(&server, &options.limits).await;
                     founding.finish(&authority, &options.data_dir).await;
                 }
                 let config = node.config_cache.clone();

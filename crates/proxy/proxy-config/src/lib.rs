@@ -15,6 +15,7 @@
 //! | `pipeline` | parse, link and compile |
 //! | [`decision`] | what happens to a request, for the proxy and for all that predicts it |
 //! | [`migration`] | rewriting config that was stored under earlier defaults |
+//! | [`initial_policy`] | the `KeyPolicy` that a new mesh starts with |
 //! | `registration` | endpoints that register themselves in the store |
 //! | [`access_log`], [`analysis`], [`authorization`], [`compiled`], [`resource`], [`secret`], [`settings`] | re-exports for other crates |
 
@@ -25,6 +26,7 @@ pub mod compiled;
 pub mod decision;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod initial_policy;
 mod kind;
 mod matching;
 pub mod migration;

@@ -24,7 +24,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a history outlasts its policy, which a prune or a rollback may delete by mistake.
 const GRACE_PERIOD: Duration = Duration::from_secs(24 * 3600);
-/// The quota divided by this is never dropped for space, even if the store is full.
+/// The quota divided by this is never dropped for space, even if the store is full. It is also
+/// the most that the initial policy keeps.
 const FLOOR_DIVISOR: u64 = 32;
 /// A prefix that keeps losing versions is reported this often.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
@@ -41,7 +42,18 @@ pub(crate) async fn run(
     mut shutdown: Shutdown,
 ) {
     let (mut last_expiry, mut reported) = (Instant::now(), Reported::default());
-    let mut oldest = OldestChanges::default();
+    let (mut oldest, mut initial) = (OldestChanges::default(), InitialPolicy::default());
+    let mut report = |step: Shrinking, bytes: u64| {
+        tracing::info!(
+            bytes,
+            prefix = printable(&step.prefix),
+            "dropped old versions of keys to stay within the quota"
+        );
+        if let Some(prefix) = reported.admit(step, Instant::now()) {
+            // Only a node has a receiver.
+            let _ = losses.send(prefix);
+        }
+    };
     loop {
         tokio::select! {
             biased;
@@ -51,26 +63,91 @@ pub(crate) async fn run(
         let is_idle = |image: &Image| {
             image.key_history().scopes().is_empty() || image.cluster_version() < Version::FLOOR
         };
-        if store.check_image(is_idle) || store.status().role != Role::Leader {
+        if store.check_image(is_idle) {
+            continue;
+        }
+        initial.follow(&store, &policies).await;
+        if store.status().role != Role::Leader {
             continue;
         }
         if last_expiry.elapsed() >= EXPIRY_INTERVAL {
-            last_expiry = Instant::now();
+            (last_expiry, initial.scan_above) = (Instant::now(), 0);
             oldest = expire(&store, policies.clone(), oldest).await;
+        }
+        initial.drop_if_unused(&store).await;
+        while let Some((step, bytes)) = initial.shrink(&store, quota / FLOOR_DIVISOR).await {
+            report(step, bytes);
         }
         while let Some(excess) = store.check_image(|image| Excess::of(image, quota))
             && let Some(step) = shrink(&store, excess.target).await
         {
-            tracing::info!(
-                bytes = excess.bytes,
-                prefix = printable(&step.prefix),
-                "dropped old versions of keys to stay within the quota"
-            );
-            if let Some(prefix) = reported.admit(step, Instant::now()) {
-                // Only a node has a receiver.
-                let _ = losses.send(prefix);
-            }
+            report(step, excess.bytes);
         }
+    }
+}
+
+/// The policy for all keys that a new mesh starts with. No user has asked for its history, which
+/// therefore must not take much memory.
+#[derive(Default)]
+struct InitialPolicy {
+    seen: ConfigRevision,
+    /// Whether it is the policy of the empty prefix, or was the last one.
+    applies: bool,
+    /// The size of the whole history up to which this policy's part is taken to be small enough.
+    scan_above: u64,
+}
+
+impl InitialPolicy {
+    async fn follow(&mut self, store: &Store, policies: &Arc<KeyPolicies>) {
+        if store.check_image(Image::config_revision) == self.seen {
+            return;
+        }
+        let (image, policies) = (store.image(), Arc::clone(policies));
+        self.seen = image.config_revision();
+        if let Some(policy) = KeyPolicy::for_history(image.key_policies(), b"").cloned() {
+            let rules = host::spawn_blocking(move || policies.rules(&image, &policy)).await;
+            self.applies = rules.is_ok_and(|it| it.is_initial);
+        }
+    }
+
+    /// A deleted policy records changes until its grace period ends. This one stops at once if it
+    /// has nothing to lose, as before an import or the first start of Kubernetes.
+    async fn drop_if_unused(&self, store: &Store) {
+        let op = store.check_image(|image| {
+            let history = image.key_history();
+            let is_unused = self.applies && image.key_history_bytes() == 0;
+            history.plan_drop(history.scope_of(b"").filter(|_| is_unused)?)
+        });
+        if let Some(op) = op {
+            commit(store, op, self.seen).await;
+        }
+    }
+
+    /// Returns the step that was applied, if any, and the excess before it.
+    async fn shrink(&mut self, store: &Store, share: u64) -> Option<(Shrinking, u64)> {
+        let (limit, total) = (
+            with_headroom(share),
+            store.check_image(Image::key_history_bytes),
+        );
+        if !self.applies || total <= limit.max(self.scan_above) {
+            return None;
+        }
+        let (image, all) = (store.image(), Bytes::new());
+        let plan = host::spawn_blocking(move || {
+            let size = image.key_history().bytes_of(&all);
+            // A step scans many keys, so it makes space for many writes.
+            let excess = size.saturating_sub(share / 4 * 3);
+            let step = (size > limit).then(|| image.key_history().plan_shrinking_by(&all, excess));
+            (size, step.flatten().map(|step| (step, excess)))
+        });
+        let (size, step) = plan.await.ok()?;
+        let Some((step, excess)) = step else {
+            self.scan_above = total + share.saturating_sub(size);
+            return None;
+        };
+        self.scan_above = 0;
+        let is_applied = commit(store, step.op.clone(), self.seen).await;
+        is_applied.then_some((step, excess))
     }
 }
 

@@ -8,6 +8,7 @@ mod compare;
 mod cut_over;
 mod error;
 mod importer;
+mod key_policy;
 mod leases;
 mod pages;
 mod progress;
@@ -83,7 +84,10 @@ impl MeshCommand for Etcd {
         let (progress, printer) = progress::channel();
         let work = Box::pin(self.execute(session, progress));
         let (outcome, ()) = tokio::join!(work, printer.run(output));
-        let outcome = outcome?;
+        let mut outcome = outcome?;
+        if let Outcome::Finished(summary) = &mut outcome {
+            key_policy::delete_if_unedited(session, summary).await;
+        }
         if self.follow {
             output.stream(&outcome)
         } else {

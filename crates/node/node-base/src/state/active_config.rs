@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use model::{ConfigRevision, MeshId};
 use proxy_config::compiled::ResourceName;
-use proxy_config::{Compiled, ConfigSet};
+use proxy_config::{Compiled, ConfigSet, Kind};
 
 use crate::state::hold::Hold;
 
@@ -99,6 +99,13 @@ impl ActiveConfig {
     /// Whether this is a committed config, as opposed to the empty one of a new node.
     pub fn has_config(&self) -> bool {
         self.revision().0 > 0
+    }
+
+    /// Whether the mesh is as it was founded: without config, or with only its first `KeyPolicy`.
+    pub fn is_blank(&self) -> bool {
+        self.revision().0 <= 1
+            && self.compiled.rejected.is_empty()
+            && (self.resources().resources()).all(|it| it.kind() == Kind::KeyPolicy)
     }
 
     pub fn has_failed_listeners(&self) -> bool {

@@ -231,9 +231,11 @@ impl StatusHandle {
         self.sources.standing.borrow().unready_reason
     }
 
-    /// Set while another mesh takes this node's address for one of its own.
-    pub fn other_mesh_warning(&self) -> Option<String> {
-        self.sources.identity.as_ref()?.other_mesh_warning()
+    /// Set while another mesh takes this node's address for one of its own, and no user has
+    /// configured this one.
+    pub fn mistaken_founding(&self) -> Option<String> {
+        let warning = self.sources.identity.as_ref()?.other_mesh_warning()?;
+        self.sources.active.borrow().is_blank().then_some(warning)
     }
 
     /// The most serious problem of the control plane, if any. The proxy keeps serving regardless.

@@ -167,8 +167,7 @@ pub(super) fn facts(
         has_quorum: status.has_quorum,
         voters,
         failure_tolerance: context.failure_tolerance.unwrap_or(0).min(spare),
-        mistaken_founding: (sources.status.other_mesh_warning())
-            .filter(|_| status.config_revision == 0),
+        mistaken_founding: sources.status.mistaken_founding(),
         is_changing_voters: context.raft.joint,
         quota_percent: used
             .saturating_mul(100)

@@ -46,11 +46,17 @@ impl KeyHistory {
             *sizes.entry(owner_of(key)?).or_insert(0) += Entry::new(key, versions).bytes;
         }
         let (&owner, size) = sizes.iter().max_by_key(|(_, size)| **size)?;
-        let excess = excess.min(size - target / sizes.len() as u64);
+        self.plan_shrinking_by(owner, excess.min(size - target / sizes.len() as u64))
+    }
 
-        let keys = self.range(KeyRange::prefix(owner.clone()));
-        let owned = keys.filter(|(key, _)| owner_of(key) == Some(owner));
-        let mut entries = Vec::from_iter(owned.map(|(key, versions)| Entry::new(key, versions)));
+    /// The size of the history that the policy with the prefix `owner` keeps. It takes a scan.
+    pub fn bytes_of(&self, owner: &Bytes) -> u64 {
+        self.entries_of(owner).map(|it| it.bytes).sum()
+    }
+
+    /// Plans the next step towards dropping `excess` bytes of that history.
+    pub fn plan_shrinking_by(&self, owner: &Bytes, excess: u64) -> Option<Shrinking> {
+        let mut entries = Vec::from_iter(self.entries_of(owner));
         let prefix = self.part_to_shrink(owner, &entries);
         entries.retain(|it| it.key.starts_with(&prefix));
         let mut bytes = excess.min(total(&entries).div_ceil(2));
@@ -81,6 +87,12 @@ impl KeyHistory {
                 keeps_current,
             },
         })
+    }
+
+    fn entries_of(&self, owner: &Bytes) -> impl Iterator<Item = Entry<'_>> {
+        let keys = self.range(KeyRange::prefix(owner.clone()));
+        keys.filter(move |(key, _)| self.owner_of(key).is_some_and(|it| it.prefix == *owner))
+            .map(|(key, versions)| Entry::new(key, versions))
     }
 
     /// Follows the largest branch of the keys' names for as long as it has a third of the bytes.

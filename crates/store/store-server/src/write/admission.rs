@@ -69,6 +69,8 @@ pub trait Admission: Send + Sync + 'static {
 pub struct KeyRules {
     /// How long the history keeps a value after it was replaced.
     pub max_age: Option<Duration>,
+    /// Whether this is the policy that a new mesh starts with, whose history has a small share.
+    pub is_initial: bool,
     /// The limit on the total length of the keys and their values.
     pub max_size: Option<u64>,
     /// The format and the schema.

@@ -84,6 +84,7 @@ impl Admission for FakeAdmission {
             max_age: policy["history"]["max_age"]
                 .as_u64()
                 .map(Duration::from_secs),
+            is_initial: policy["is_initial"] == true,
             max_size: policy["max_size"].as_u64(),
             check: None,
         };

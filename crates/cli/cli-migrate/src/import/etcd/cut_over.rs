@@ -72,6 +72,7 @@ impl CutOver<'_> {
             source_revision: revision,
             revision: status.store_revision,
             compact_revision: status.compact_revision,
+            deleted_key_policy: None,
             warnings,
         })
     }

@@ -35,6 +35,8 @@ pub(super) struct Summary {
     pub(super) revision: i64,
     /// The oldest revision at which a watch can start.
     pub(super) compact_revision: i64,
+    /// The name of the mesh's initial policy, if the import has deleted it.
+    pub(super) deleted_key_policy: Option<String>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -72,6 +74,12 @@ impl Report for Summary {
             "the store is open at revision {}; watches can resume from revision {}",
             self.revision, self.compact_revision
         )?;
+        if let Some(name) = &self.deleted_key_policy {
+            writeln!(
+                out,
+                "deleted KeyPolicy/{name}, so a compaction removes earlier values, as in etcd"
+            )?;
+        }
         if !self.users_without_password.is_empty() {
             writeln!(
                 out,

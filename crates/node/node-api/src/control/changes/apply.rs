@@ -9,7 +9,7 @@ use model::{CONFIG_PREFIX, ConfigRevision};
 use node_config::history::{self, Access, Delivery};
 use node_config::staging::record;
 use node_trust::secrets::data_keys::DataKeys;
-use proxy_config::{Name, Resource, ResourceId, parse_value};
+use proxy_config::{Name, Resource, ResourceId, initial_policy, parse_value};
 use serde::Deserialize;
 use store_mvcc::{Caller, Image, KeyRange};
 use tonic::Status;
@@ -98,6 +98,10 @@ impl Apply {
             true => desired.skip_secret_values(image, &access),
             false => Vec::new(),
         };
+        let has_own_policy = (desired.resources_mut()).any(|it| initial_policy::is_replaced_by(it));
+        if has_own_policy && base.has_initial_policy() {
+            desired.insert_unless_requested(initial_policy::resource().id(), None);
+        }
         // Another team may use the same owner name.
         let owned = self.prune.iter().flat_map(|prune| base.owned_keys(prune));
         for key in owned.filter(|key| access.may_read(key)) {
@@ -177,6 +181,13 @@ impl<'a> Base<'a> {
             Some(previous) => previous.as_deref(),
             None => self.image.get(key).map(|kv| kv.value()),
         }
+    }
+
+    fn has_initial_policy(&self) -> bool {
+        let key = initial_policy::resource().key();
+        let stored = self.get(key.as_bytes());
+        let stored = stored.and_then(|value| parse_value(&key, value).ok());
+        stored.is_some_and(|it| initial_policy::is_unedited(&it))
     }
 
     fn owned_keys(&self, prune: &Prune) -> Vec<Bytes> {

@@ -7,8 +7,8 @@ use control_api::change::RollbackRequest;
 use model::ConfigRevision;
 use node_config::history::{self, Access, Delivery, Difference, Origin, Version};
 use node_config::kept::Kept;
-use node_config::migration;
 use node_config::staging::{gate, record};
+use node_config::{first_version, migration};
 use proxy_config::{Kind, parse_value};
 use store_mvcc::Image;
 use tonic::Status;
@@ -128,10 +128,12 @@ fn keep_rotated(
     }
 }
 
-/// One that only ended a roll-out has nothing to undo, and neither has the migration.
+/// One that only ended a roll-out has nothing to undo, and neither has one that no user made: the
+/// migration, or the first version of a new mesh.
 fn is_change(access: &Access<'_>, version: &Version) -> bool {
     version.resource_count > 0
         && version.origin != Origin::Migration
+        && !first_version::is(version)
         && concerns(access, version.number)
 }
 

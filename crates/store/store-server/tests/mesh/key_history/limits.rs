@@ -219,6 +219,42 @@ fn a_flood_loses_its_own_history_and_is_reported_once() {
 }
 
 #[test]
+fn only_the_initial_policy_keeps_within_a_small_share_even_once_it_is_deleted() {
+    for (is_initial, is_deleted) in [(true, false), (true, true), (false, false)] {
+        store_sim::test(async move {
+            let mesh = small_mesh().await;
+            let session = Session::anonymous(mesh.node(mesh.leader().await));
+            let all = json!({ "prefix": "", "history": {}, "is_initial": is_initial });
+            let key = format!("{KEY_POLICY_PREFIX}all-keys");
+            session.put(&key, &all.to_string()).await;
+            session.keep("shop/", 20).await;
+            let history_bytes = async || session.usage().await.key_history_bytes;
+            for number in 0..20 {
+                session.put("shop/a", &format!("{number:1000}")).await;
+            }
+            let of_shop = history_bytes().await;
+            assert!(of_shop > QUOTA / 32);
+            session.put("app/db", "good").await;
+            session.put("app/db", "bad").await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            if is_deleted {
+                session.delete_prefix(&key).await;
+            }
+            for number in 0..200 {
+                let key = format!("tmp/{}", number % 20);
+                session.put(&key, &format!("{number:200}")).await;
+            }
+            tokio::time::sleep(Duration::from_secs(2)).await;
+
+            assert_eq!(history_bytes().await - of_shop <= QUOTA / 32, is_initial);
+            session.compact().await;
+            assert_eq!(session.values("shop/a").await.len(), 20);
+            assert_eq!(session.values("app/db").await, ["bad", "good"]);
+        });
+    }
+}
+
+#[test]
 fn config_and_users_can_grow_while_applications_fill_the_quota() {
     store_sim::test(async {
         let mesh = small_mesh().await;
