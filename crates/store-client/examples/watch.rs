@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! skein login TOKEN
-//! cargo run -p store-client --example watch -- /shop/config/
+//! cargo run -p store-client --example watch -- blog/
 //! ```
 //!
 //! docs/store/from-code.md shows this program.

@@ -23,7 +23,7 @@ from harness.paths import ROOT, TARGET
 from harness.sandbox import Sandbox, sandbox
 
 EXAMPLES = TARGET / "debug/examples"
-PREFIX = "/shop/config/"
+PREFIX = "blog/"
 
 
 def encode(text: str) -> str:
@@ -89,7 +89,7 @@ def all_follow(programs: list[Process], writer: Writer, when: str) -> None:
 
 
 def rendered(box: Sandbox) -> dict[str, str]:
-    return json.loads((box.home / "shop.json").read_text())
+    return json.loads((box.home / "blog.json").read_text())
 
 
 def fails_with(host: Host, message: str, **env: str) -> None:
@@ -138,7 +138,7 @@ def main(box: Sandbox) -> None:
     }
     for name, command in commands.items():
         shell = ["sh", "-ec", f'{variables}exec "$@"', "sh", *command]
-        denied = box.start(f"{name}-denied", *shell, "/shop/")
+        denied = box.start(f"{name}-denied", *shell, "shop/")
         denied.wait_for("permission denied")
         denied.kill()
         programs.append(box.start(name, *shell, PREFIX))

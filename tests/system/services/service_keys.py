@@ -220,16 +220,20 @@ def check_revocation(server: Node, agent: Node) -> None:
 
 def check_guide(server: Node) -> None:
     host = server.host
-    config, first_steps, program, permissions, removal = code_blocks("services/keys.md", {})
+    markers = ("kind: Service", "skein put", "Etcd3", "grant-permission", "user delete")
+    blocks = code_blocks("services/keys.md", {})
+    config, first_steps, program, permissions, removal = (next(it for it in blocks if mark in it) for mark in markers)
     server.apply(config, "--wait")
-    check("hello" in host.run("sh", "-ec", first_steps + permissions), "curl does not read the key")
-    check_equal("the program's output", host.run(*shop(), "node", "-e", program), "hello\n")
-    refused(host, "permission denied", *shop(), "skein", "put", f"{SHOP}a", 1)
+    check(host.run("sh", "-ec", first_steps).endswith("4"), "curl does not read the key")
+    host.run("sh", "-ec", permissions)
+    check_equal("the program's output", host.run(*shop(), "node", "-e", program), "4\n")
+    refused(host, "permission denied", *shop(), "skein", "put", "shop/a", 1)
     refused(host, "permission denied", *shop(), *curl("a", "-X", "PUT"))
+    host.run(*shop(), "skein", "lock", "/locks/shop/a", "--", "true")
     host.run("sh", "-ec", removal)
-    writers = [host.start(f"writer{n}", *shop(), *ETCDCTL, "put", f"{SHOP}a", n) for n in range(6)]
-    for writer in writers:
-        writer.wait_for("OK")
+    readers = [host.start(f"reader{n}", *shop(), *ETCDCTL, "get", "shop/workers") for n in range(6)]
+    for reader in readers:
+        reader.wait_for("shop/workers")
     passed("the guide works, and concurrent first calls create the user again")
 
 
