@@ -141,7 +141,7 @@ impl File {
     fn json(&self, text: &str) -> Result<Parsed, Vec<Diagnostic>> {
         match serde_json::from_str::<IgnoredAny>(text) {
             Err(error) if !text.trim().is_empty() => {
-                let text = format!("{error}; JSON allows no comments or trailing commas");
+                let text = format!("{error}; fix the syntax, and remove any comments");
                 Err(self.error(&text, Position::default()))
             }
             _ => self.yaml(text),
