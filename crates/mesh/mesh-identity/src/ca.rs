@@ -7,6 +7,7 @@ mod tests;
 
 use std::time::Duration;
 
+use model::NodeName;
 use serde::{Deserialize, Serialize};
 use tls::service::{Holder, ServiceId};
 
@@ -52,6 +53,8 @@ pub struct Subject<'a> {
     pub id: IdentityId,
     /// The identity's role.
     pub role: Role,
+    /// The identity's name. Only a server's certificate has it.
+    pub name: &'a NodeName,
     /// The identity's pinned key.
     pub public_key: &'a PublicKey,
     /// A node's advertised hosts. Loopback is always added; a login gets no hosts.
@@ -197,6 +200,8 @@ impl CaRecord {
                 id: subject.id,
             },
             public_key: subject.public_key,
+            // Any holder of an agent's token could choose the name that clients dial for a server.
+            name: (subject.role == Role::Server).then_some(subject.name),
             hosts: subject.hosts,
             ttl_seconds,
         }
@@ -288,6 +293,7 @@ pub(crate) fn placeholder_certificate(id: SpiffeId, key: &KeyPair) -> Result<Cer
     let leaf = template::Leaf {
         id,
         public_key: &public_key,
+        name: None,
         hosts: &[],
         ttl_seconds: 1,
     };

@@ -71,10 +71,11 @@ impl Profile {
     }
 
     /// What its certificates certify.
-    pub fn subject<'a>(&self, public_key: &'a PublicKey, hosts: &'a [String]) -> Subject<'a> {
+    pub fn subject<'a>(&'a self, public_key: &'a PublicKey, hosts: &'a [String]) -> Subject<'a> {
         Subject {
             id: self.id,
             role: self.role,
+            name: &self.name,
             public_key,
             hosts,
         }

@@ -82,6 +82,7 @@ impl IdentityRecord {
         Subject {
             id: self.id,
             role: self.role,
+            name: &self.name,
             public_key: &self.public_key,
             hosts: &self.hosts,
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use model::Host;
+use model::{Host, NodeName};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyUsagePurpose, SanType, SerialNumber,
@@ -22,6 +22,7 @@ const ROOT_TTL_SECONDS: u64 = 10 * 365 * 24 * 3600;
 pub(super) struct Leaf<'a> {
     pub(super) id: SpiffeId,
     pub(super) public_key: &'a PublicKey,
+    pub(super) name: Option<&'a NodeName>,
     pub(super) hosts: &'a [String],
     pub(super) ttl_seconds: u64,
 }
@@ -56,7 +57,7 @@ pub(super) fn sign_leaf(leaf: &Leaf<'_>, root: &KeyPair, now: u64) -> Result<Cer
     name.push(DnType::OrganizationalUnitName, leaf.id.role.as_str());
     params.distinguished_name = name;
     if leaf.id.role.is_node() {
-        params.subject_alt_names.extend(host_names(leaf.hosts)?);
+        params.subject_alt_names.extend(host_names(leaf)?);
     }
     sign(&params, leaf.public_key, root)
 }
@@ -117,13 +118,16 @@ fn uri(text: String) -> Result<SanType, CaError> {
     text.try_into().map(SanType::URI).map_err(signing_error)
 }
 
-fn host_names(advertised: &[String]) -> Result<Vec<SanType>, CaError> {
+fn host_names(leaf: &Leaf<'_>) -> Result<Vec<SanType>, CaError> {
     let mut hosts = BTreeSet::from([
         Host::Name("localhost".into()),
         Host::Ip(Ipv4Addr::LOCALHOST.into()),
         Host::Ip(Ipv6Addr::LOCALHOST.into()),
     ]);
-    for host in advertised {
+    // A node's name need not be a host name, and one such as `10.0.0.1` claims no address.
+    let name = leaf.name.and_then(|name| name.as_str().parse().ok());
+    hosts.extend(name.filter(|host| matches!(host, Host::Name(_))));
+    for host in leaf.hosts {
         hosts.insert(host.parse().map_err(|_| CaError::Host(host.clone()))?);
     }
     let to_name = |host| match host {

@@ -10,7 +10,7 @@ const DAY: u64 = 24 * 3600;
 #[test]
 fn certificates_are_svids_with_hosts_only_for_nodes() {
     let ca = TestCa::new();
-    for (role, names) in [(Role::Server, 6), (Role::Agent, 6), (Role::Viewer, 1)] {
+    for (role, names) in [(Role::Server, 7), (Role::Agent, 6), (Role::Viewer, 1)] {
         let credentials = ca.enroll(7, role);
         let certificate = &credentials.certificate;
         assert_eq!(certificate.spiffe_id(), Some(&credentials.spiffe_id()));
@@ -28,6 +28,34 @@ fn certificates_are_svids_with_hosts_only_for_nodes() {
         assert!(usage.critical && usage.value.digital_signature() && !usage.value.key_cert_sign());
         let alternative = parsed.subject_alternative_name().unwrap().unwrap();
         assert_eq!(alternative.value.general_names.len(), names);
+    }
+}
+
+#[test]
+fn only_a_server_gets_its_name_and_only_as_a_host_name() {
+    let ca = TestCa::new();
+    let added = |role, name: &str| {
+        let mut record = identity(1, role, &KeyPair::generate());
+        (record.name, record.hosts) = (name.parse().unwrap(), Vec::new());
+        let certificate = ca.record.issue(&ca.keys, record.subject(), NOW).unwrap();
+        let der = pem::parse(certificate.pem()).unwrap();
+        let (_, parsed) = x509_parser::parse_x509_certificate(der.contents()).unwrap();
+        let alternative = parsed.subject_alternative_name().unwrap().unwrap();
+        let names = alternative.value.general_names.iter();
+        let names = Vec::from_iter(names.map(ToString::to_string));
+        // Besides the SPIFFE id and the three names of loopback.
+        (names.len() - 4, names.join(" "))
+    };
+    for (name, certified) in [("m1", "m1"), ("M1.Example.", "m1.example")] {
+        let (count, names) = added(Role::Server, name);
+        assert!(
+            count == 1 && names.contains(&format!("DNSName({certified})")),
+            "{names}"
+        );
+        assert_eq!(added(Role::Agent, name).0, 0);
+    }
+    for name in ["10.0.0.1", "7", "a..b", "localhost"] {
+        assert_eq!(added(Role::Server, name).0, 0, "{name}");
     }
 }
 

@@ -369,6 +369,7 @@ mod tests {
         let subject = mesh_identity::Subject {
             id: mesh_identity::IdentityId(1),
             role: mesh_identity::Role::Agent,
+            name: &"a1".parse().unwrap(),
             public_key: &mesh_identity::KeyPair::generate().public_key(),
             hosts: &[],
         };

@@ -221,7 +221,13 @@ mod tests {
         let hosts = ["n1.example", "m1.example.", "10.0.0.1"];
         let existing = applicant(&server, "n1", &hosts).record(&server, &[], 0);
         let existing = [Arc::new(existing.unwrap())];
-        let hosts = ["N1.example.", "m1.example", "::ffff:10.0.0.1", "a1.example"];
+        let hosts = [
+            "N1",
+            "N1.example.",
+            "m1.example",
+            "::ffff:10.0.0.1",
+            "a1.example",
+        ];
         let joining = applicant(&agent, "a1", &hosts);
         let record = joining.record(&agent, &existing, 0).unwrap();
         assert_eq!(record.hosts, ["a1.example"]);
