@@ -94,12 +94,15 @@ impl Lines {
 
     /// Sends SIGTERM.
     pub(crate) fn terminate(&self) {
+        self.signal(rustix::process::Signal::TERM);
+    }
+
+    pub(crate) fn signal(&self, signal: rustix::process::Signal) {
         let pid = i32::try_from(self.child.id()).ok();
         let pid = pid
             .and_then(rustix::process::Pid::from_raw)
             .expect("the process is running");
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM)
-            .expect("the signal is sent");
+        rustix::process::kill_process(pid, signal).expect("the signal is sent");
     }
 
     /// Waits for the exit status.

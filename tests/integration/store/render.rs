@@ -5,6 +5,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::PathBuf;
 use std::process::Command;
 
+use rustix::process::Signal;
+
 use crate::harness::{CommandOutput, Lines, Login, SecureMesh, Upstream, real_timeouts, until};
 
 struct Fixture {
@@ -55,6 +57,8 @@ fn a_file_follows_keys_and_endpoints_and_survives_errors() {
     let login = mesh.login("viewer");
     let mut it = Fixture { mesh, login };
     text_is_unchanged(&it);
+    other_values_are_printed_as_json(&it);
+    a_prefix_has_the_keys_of_its_document(&it);
     an_error_leaves_the_file(&it);
     only_checked_content_replaces_the_file(&it);
     a_file_keeps_its_link_owner_and_mode(&it);
@@ -62,6 +66,119 @@ fn a_file_follows_keys_and_endpoints_and_survives_errors() {
     keys_are_read_at_one_revision(&it);
     only_healthy_endpoints_are_listed(&it);
     a_watch_follows_new_dependencies_through_a_restart(&mut it);
+}
+
+#[test]
+fn several_templates_share_a_revision_a_check_and_a_reload() {
+    let mesh = SecureMesh::start(1);
+    let login = mesh.login("viewer");
+    let it = Fixture { mesh, login };
+    let set = |values: &str| {
+        let line = ["kv", "apply", "-f", "-", "--prefix", "tls/"];
+        it.mesh.skein_with_input(&line, values.as_bytes()).ok();
+    };
+    set("{cert: a, key: a}");
+    fs::write(it.path("key.j2"), "{{ key('tls/key') }}").expect("written");
+    for files in [
+        &[][..],
+        &["--to=a"],
+        &["--to=a", "--to=./a"],
+        &["--to=a", "--to=key.j2"],
+    ] {
+        it.render("", &[&["key.j2"], files].concat()).exits(2);
+    }
+    let check = r#"--check=cmp "$SKEIN_RENDER_FILE" "$SKEIN_RENDER_FILE_2" || ! touch refused"#;
+    let options = [
+        "key.j2",
+        "--to=cert",
+        "--to=key",
+        "--watch",
+        "--delay=1ms",
+        check,
+    ];
+    let arguments = [&options[..], &["--", "sh", "-c", "cat cert key >>loaded"]].concat();
+    let render = Lines::spawn(&mut it.command("{{ key('tls/cert') }}", &arguments));
+    it.wait_for("loaded", "aa");
+    set("{cert: b, key: b}");
+    it.wait_for("loaded", "aabb");
+    assert!(!it.path("refused").exists());
+    set("{cert: c}");
+    until("the check fails", || it.path("refused").exists());
+    assert_eq!([it.read("cert"), it.read("key")], ["b", "b"]);
+    set("{key: c}");
+    it.wait_for("loaded", "aabbcc");
+
+    // A broken template leaves all of the previous ones in use.
+    fs::write(it.path("t.html"), "{{ key('tls/cert') }}.").expect("written");
+    fs::write(it.path("key.j2"), "{% if %}").expect("written");
+    render.signal(Signal::HUP);
+    set("{cert: d, key: d}");
+    it.wait_for("loaded", "aabbccdd");
+    fs::write(it.path("next"), "{{ key('tls/key') }}.").expect("written");
+    fs::rename(it.path("next"), it.path("key.j2")).expect("renamed");
+    render.signal(Signal::HUP);
+    it.wait_for("loaded", "aabbccddd.d.");
+}
+
+#[test]
+fn many_keys_stay_at_one_revision_while_they_change() {
+    // With the lower limit, the keys of the previous render cannot be read together.
+    for limit in ["128", "2"] {
+        let mesh = SecureMesh::start_with(1, &[], &["--max-txn-ops", limit]);
+        let login = mesh.login("viewer");
+        let it = Fixture { mesh, login };
+        let template = "{% for i in range(300) %}{{ key('k/' ~ i, '') }}{% endfor %}\n";
+        let reload = ["--", "sh", "-c", "cat out >>loaded"];
+        let arguments = [&["--to=out", "--watch", "--delay=1ms"][..], &reload].concat();
+        let _render = Lines::spawn(&mut it.command(template, &arguments));
+        it.wait_for("loaded", "\n");
+        for number in 0..10 {
+            let values = format!("{{'0': {number}, '99': {number}}}");
+            let line = ["kv", "apply", "-f", "-", "--prefix", "k/"];
+            it.mesh.skein_with_input(&line, values.as_bytes()).ok();
+        }
+        it.wait_for("out", "99\n");
+        for line in it.read("loaded").lines().skip(1) {
+            assert_eq!(line[..1], line[1..]);
+        }
+        it.mesh.skein(&["del", "k/99"]).ok();
+        it.wait_for("out", "9\n");
+    }
+}
+
+fn other_values_are_printed_as_json(it: &Fixture) {
+    it.put("json", r#"[false, null, ["a"], {"b": true}, 1.5, "c"]"#);
+    let template = "{% for v in key('json') | fromjson %}{{ v }} {% endfor %}{{ 1 if false }}";
+    let printed = it.render(template, &[]).ok().stdout;
+    assert_eq!(printed, r#"false null ["a"] {"b": true} 1.5 c "#);
+}
+
+fn a_prefix_has_the_keys_of_its_document(it: &Fixture) {
+    for (key, value) in [("shop/", ""), ("shop/db/", ""), ("shop/db/tls", "false")] {
+        it.put(key, value);
+    }
+    let template = "{{ keys('shop/') }} {{ document('shop/') }}";
+    let as_text = r#"{"db/tls": "false"} {"db": {"tls": "false"}}"#;
+    let lock = it.mesh.login("admin");
+    let mut holder = Lines::spawn(lock.command().args([
+        "lock",
+        "shop/job",
+        "--",
+        "sh",
+        "-c",
+        "echo held; exec sleep 600",
+    ]));
+    assert_eq!(holder.next(), "held");
+    assert_eq!(it.render(template, &[]).ok().stdout, as_text);
+    for folder in ["shop/", "shop/db/"] {
+        it.mesh.skein(&["del", folder]).ok();
+    }
+    it.mesh
+        .apply("{kind: KeyPolicy, name: shop, prefix: shop/, values: json}");
+    let as_json = r#"{"db/tls": "false"} {"db": {"tls": false}}"#;
+    assert_eq!(it.render(template, &[]).ok().stdout, as_json);
+    holder.terminate();
+    holder.ended();
 }
 
 fn text_is_unchanged(it: &Fixture) {
@@ -99,6 +216,7 @@ fn an_error_leaves_the_file(it: &Fixture) {
         ("{{ keys('app/').no }}", 1, "undefined"),
         ("{{ key('binary') }}", 1, "not UTF-8"),
         ("{{ key('app/b') | fromjson }}", 1, "invalid JSON"),
+        ("{{ document('app') }}", 1, "use `app/`"),
         ("{{ fail('too few') }}", 1, "too few"),
         ("{% if %}", 1, "syntax error"),
         (
@@ -139,6 +257,13 @@ fn a_file_keeps_its_link_owner_and_mode(it: &Fixture) {
         [new.uid(), new.gid(), new.mode()],
         [old.uid(), old.gid(), old.mode()]
     );
+    let check = r#"--check=grep -qv bad "$SKEIN_RENDER_FILE""#;
+    for (text, code, content) in [("longer", 0, "longer"), ("bad", 1, "longer"), ("3", 0, "3")] {
+        let arguments = ["--to=link", "--in-place", check, "--", "cp", "real", "copy"];
+        it.render(text, &arguments).exits(code);
+        assert_eq!([it.read("real"), it.read("copy")], [content; 2]);
+    }
+    assert_eq!(real.metadata().expect("kept").ino(), new.ino());
 }
 
 fn a_later_run_repeats_a_failed_reload(it: &Fixture) {

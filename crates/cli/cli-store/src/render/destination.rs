@@ -4,8 +4,9 @@
 //! interrupted reload is repeated even by a later process. The marker and the temporary file are
 //! hidden, so that `include conf.d/*` matches neither.
 
+use std::cell::Cell;
 use std::ffi::OsString;
-use std::fs::{self, File, Metadata, Permissions};
+use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
@@ -27,19 +28,57 @@ const ACCESS_ATTRIBUTES: &[&str] = match cfg!(target_os = "linux") {
 
 pub(super) struct Destination {
     path: PathBuf,
+    options: WriteOptions,
+    /// Stands in for the marker where the directory does not allow one.
+    needs_reload: Cell<bool>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct WriteOptions {
     /// The permissions of a file that does not exist yet.
-    new_mode: u32,
+    pub(super) new_mode: u32,
+    /// Whether an existing file is overwritten instead of replaced.
+    pub(super) in_place: bool,
+}
+
+/// New content that is ready to be published.
+pub(super) enum Staged<'a> {
+    Replacement(TempPath),
+    /// The directory of a mount point may be read-only, so nothing is prepared there.
+    InPlace {
+        text: &'a str,
+        copy: Option<TempPath>,
+    },
+}
+
+impl Staged<'_> {
+    /// A file with the content, for a check.
+    pub(super) fn path(&mut self) -> io::Result<&Path> {
+        match self {
+            Self::Replacement(path) => Ok(path),
+            Self::InPlace { text, copy } => {
+                let mut temp = NamedTempFile::with_prefix("skein-").map_err(without_path)?;
+                temp.as_file_mut().write_all(text.as_bytes())?;
+                Ok(copy.insert(temp.into_temp_path()))
+            }
+        }
+    }
 }
 
 impl Destination {
-    pub(super) fn new(path: &Path, new_mode: u32, template: &Path) -> Result<Self, CommandError> {
+    pub(super) fn new(
+        path: &Path,
+        options: WriteOptions,
+        templates: &[PathBuf],
+    ) -> Result<Self, CommandError> {
         let file = Self {
             path: path.to_owned(),
-            new_mode,
+            options,
+            needs_reload: Cell::new(false),
         };
         let old = file.metadata().map_err(|error| file.error(&error))?;
-        if let (Some(old), Ok(template)) = (old, template.metadata())
-            && (old.dev(), old.ino()) == (template.dev(), template.ino())
+        let mut templates = templates.iter().filter_map(|it| it.metadata().ok());
+        if old.is_some_and(|old| templates.any(|it| (old.dev(), old.ino()) == (it.dev(), it.ino())))
         {
             return Err(CommandError::usage(
                 "--to names the template itself; choose another file",
@@ -48,61 +87,126 @@ impl Destination {
         Ok(file)
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
     pub(super) fn name(&self) -> String {
         self.path.display().to_string()
     }
 
-    /// Writes `text` to a temporary file, unless the file has this content already.
-    pub(super) fn stage(&self, text: &str) -> Result<Option<TempPath>, CommandError> {
-        self.write_temporary(text.as_bytes())
-            .map_err(|error| self.error(&error))
+    /// The same for all spellings of the path, if its directory exists.
+    pub(super) fn identity(&self) -> PathBuf {
+        let target = self.target();
+        let directory = target.with_file_name(".").canonicalize();
+        match directory.ok().zip(target.file_name()) {
+            Some((directory, name)) => directory.join(name),
+            None => target,
+        }
     }
 
-    /// Replaces the file with `staged`.
-    pub(super) fn publish(&self, staged: &Path, needs_reload: bool) -> Result<(), CommandError> {
+    /// Prepares `text`, unless the file has this content already.
+    pub(super) fn stage<'a>(&self, text: &'a str) -> Result<Option<Staged<'a>>, CommandError> {
+        let stage = || {
+            let old = self.metadata()?;
+            let has_same_size = old.as_ref().map(Metadata::len) == Some(text.len() as u64);
+            if has_same_size && fs::read(&self.path)? == text.as_bytes() {
+                return Ok(None);
+            }
+            if self.options.in_place && old.is_some() {
+                // Fails before another file of the same render has changed.
+                OpenOptions::new().write(true).open(&self.path)?;
+                return Ok(Some(Staged::InPlace { text, copy: None }));
+            }
+            let temp = self.write_temporary(text.as_bytes(), old.as_ref())?;
+            Ok(Some(Staged::Replacement(temp)))
+        };
+        stage().map_err(|error| self.error(&error))
+    }
+
+    /// Gives the file the content of `staged`.
+    pub(super) fn publish(
+        &self,
+        staged: &Staged<'_>,
+        needs_reload: bool,
+    ) -> Result<(), CommandError> {
         let adds_marker = needs_reload && !self.is_reload_pending();
-        if adds_marker {
-            File::create_new(self.marker()).map_err(|error| self.error(&error))?;
-        }
-        let published = atomic_file::publish(staged, &self.target());
-        if published.is_err() && adds_marker && staged.exists() {
-            let _ = self.mark_reloaded();
-        }
+        let published = match staged {
+            Staged::Replacement(temp) => self.replace(temp, adds_marker),
+            Staged::InPlace { text, .. } => self.overwrite(text, adds_marker),
+        };
         published.map_err(|error| self.error(&error))
     }
 
     pub(super) fn is_reload_pending(&self) -> bool {
-        self.marker().symlink_metadata().is_ok()
+        self.needs_reload.get() || self.has_marker()
     }
 
     pub(super) fn mark_reloaded(&self) -> Result<(), CommandError> {
+        self.needs_reload.set(false);
         match fs::remove_file(self.marker()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.error(&error)),
+            Err(error) if self.has_marker() => Err(self.error(&error)),
             _ => Ok(()),
         }
     }
 
-    fn write_temporary(&self, content: &[u8]) -> io::Result<Option<TempPath>> {
-        let (old, target) = (self.metadata()?, self.target());
-        let has_same_size = old.as_ref().map(Metadata::len) == Some(content.len() as u64);
-        if has_same_size && fs::read(&target)? == content {
-            return Ok(None);
+    fn has_marker(&self) -> bool {
+        self.marker().symlink_metadata().is_ok()
+    }
+
+    fn replace(&self, temp: &Path, adds_marker: bool) -> io::Result<()> {
+        if adds_marker {
+            File::create_new(self.marker())?;
         }
+        atomic_file::publish(temp, &self.target()).map_err(|error| {
+            if adds_marker && temp.exists() {
+                let _ = self.mark_reloaded();
+            }
+            match error.kind() {
+                io::ErrorKind::ResourceBusy => io::Error::other(
+                    "it is a mount point, which cannot be replaced; mount its directory, or pass \
+                     --in-place",
+                ),
+                _ => error,
+            }
+        })
+    }
+
+    /// Shortens the file last, so that a reader never finds it empty.
+    fn overwrite(&self, text: &str, adds_marker: bool) -> io::Result<()> {
+        let mut file = OpenOptions::new().write(true).open(&self.path)?;
+        if adds_marker {
+            self.needs_reload
+                .set(File::create_new(self.marker()).is_err());
+        }
+        file.write_all(text.as_bytes())?;
+        file.set_len(text.len() as u64)?;
+        file.sync_all()
+    }
+
+    fn write_temporary(&self, content: &[u8], old: Option<&Metadata>) -> io::Result<TempPath> {
+        let target = self.target();
         // Only this user can open it until it has its final owner.
         let mut temp = NamedTempFile::with_prefix_in(".skein-", target.with_file_name("."))
-            .map_err(without_path)?;
+            .map_err(|error| match old {
+                Some(_) => io::Error::other(format!(
+                    "{}; allow that, or pass --in-place",
+                    without_path(error)
+                )),
+                None => without_path(error),
+            })?;
         let file = temp.as_file_mut();
         file.write_all(content)?;
-        match &old {
+        match old {
             Some(old) => copy_access(&target, old, file).map_err(|error| {
                 io::Error::other(format!(
                     "cannot keep its owner and permissions: {error}; run as its owner or as root"
                 ))
             })?,
-            None => file.set_permissions(Permissions::from_mode(self.new_mode))?,
+            None => file.set_permissions(Permissions::from_mode(self.options.new_mode))?,
         }
         file.sync_all()?;
-        Ok(Some(temp.into_temp_path()))
+        Ok(temp.into_temp_path())
     }
 
     /// `None` if the file does not exist. The kernel follows the links here, so that its rules for

@@ -1,24 +1,26 @@
 //! What one render reads from the mesh, and the wait for any of it to change.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use cli_base::client::keys::encoding;
 use cli_base::client::session::Session;
-use cli_base::error::CommandError;
-use cli_base::output::escape;
+use cli_base::error::{CommandError, ErrorKind};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use key_document::Encoding;
 use minijinja::Value;
-use store_api::etcdserverpb::{MemberListRequest, RangeRequest, WatchCreateRequest};
+use store_api::etcdserverpb::{MemberListRequest, RangeRequest};
 use store_api::mvccpb::KeyValue;
-use store_client::feed::{Feed, FeedOptions};
-use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::endpoints;
+use super::prefetch::Prefetched;
+use super::watches::{Watched, Watches};
+use super::{endpoints, prefix};
 use crate::kv::keys::range;
 
-/// Each source costs a request per render, and a watch or a poll in between.
+/// Each source costs a read per render, and a watch or a poll in between.
 const SOURCES_MAX: usize = 1000;
 /// The total size of the keys and values that one render reads.
 const INPUT_BYTES_MAX: usize = 256 << 20;
@@ -30,6 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) enum Source {
     Key(String),
     Prefix(String),
+    Document(String),
     Cluster(String),
     Service(String),
 }
@@ -40,6 +43,19 @@ pub(super) struct Inputs<'a> {
     revision: Option<i64>,
     values: BTreeMap<Source, Value>,
     bytes: usize,
+    prefetched: Arc<Prefetched>,
+    watches: Watches,
+}
+
+impl Source {
+    fn watched(&self) -> Option<Watched> {
+        let (name, is_prefix) = match self {
+            Self::Key(key) => (key.clone(), false),
+            Self::Prefix(prefix) | Self::Document(prefix) => (prefix.clone(), true),
+            Self::Cluster(_) | Self::Service(_) => return None,
+        };
+        Some(Watched { name, is_prefix })
+    }
 }
 
 impl<'a> Inputs<'a> {
@@ -49,11 +65,42 @@ impl<'a> Inputs<'a> {
             revision: None,
             values: BTreeMap::new(),
             bytes: 0,
+            prefetched: Arc::default(),
+            watches: Watches::default(),
         }
     }
 
-    pub(super) fn clear(&mut self) {
-        *self = Self::new(self.session);
+    /// Starts a render, which will probably read the same keys as the previous one.
+    pub(super) async fn begin(&mut self) -> Result<(), CommandError> {
+        let previous = std::mem::take(&mut self.values).into_keys();
+        let keys = Vec::from_iter(previous.filter_map(|source| match source {
+            Source::Key(key) => Some(key),
+            _ => None,
+        }));
+        self.revision = None;
+        self.watches.forget_changes();
+        let prefetched = match Prefetched::read(self.store(), &keys).await {
+            Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
+            // Its cause may be a key that is no longer needed, or a low --max-txn-ops.
+            read => read.unwrap_or_default(),
+        };
+        (self.revision, self.bytes) = (prefetched.revision, prefetched.bytes);
+        self.prefetched = Arc::new(prefetched);
+        Ok(())
+    }
+
+    /// The keys that need no call of [`Inputs::read`].
+    pub(super) fn prefetched(&self) -> Arc<Prefetched> {
+        Arc::clone(&self.prefetched)
+    }
+
+    /// Ends a render, by recording which of those it has used.
+    pub(super) fn end(&mut self) -> Result<(), CommandError> {
+        for (key, value) in std::mem::take(&mut self.prefetched).used() {
+            self.check_capacity()?;
+            self.values.insert(Source::Key(key.clone()), value.clone());
+        }
+        Ok(())
     }
 
     pub(super) fn store(&self) -> &store_client::Client {
@@ -69,12 +116,7 @@ impl<'a> Inputs<'a> {
         if let Some(value) = self.values.get(&source) {
             return Ok(value.clone());
         }
-        if self.values.len() == SOURCES_MAX {
-            return Err(CommandError::failed(format!(
-                "the template reads more than {SOURCES_MAX} keys, prefixes, clusters and \
-                 services; read many keys at once with keys(PREFIX)"
-            )));
-        }
+        self.check_capacity()?;
         if matches!(source, Source::Cluster(_) | Source::Service(_)) {
             // Selects a server with a quorum. One that is cut off reports all other nodes as down.
             let request = MemberListRequest { linearizable: true };
@@ -82,22 +124,41 @@ impl<'a> Inputs<'a> {
         }
         let value = match &source {
             Source::Key(key) => match self.range(key, false).await?.first() {
-                Some(kv) => text(kv, &kv.value)?,
+                Some(kv) => prefix::text(kv)?,
                 None => Value::UNDEFINED,
             },
-            Source::Prefix(prefix) => {
-                let mut pairs = Vec::new();
-                for kv in self.range(prefix, true).await? {
-                    let name = kv.key.get(prefix.len()..).unwrap_or_default();
-                    pairs.push((text(&kv, name)?, text(&kv, &kv.value)?));
+            Source::Prefix(name) => {
+                let kvs = self.range(name, true).await?;
+                let mut declared = Encoding::default();
+                if kvs.iter().any(prefix::depends_on_encoding) {
+                    declared = encoding(self.store(), name.as_bytes()).await?;
                 }
-                Value::from_pairs(pairs)
+                prefix::flat(name, &kvs, declared)?
+            }
+            Source::Document(name) => {
+                if !name.ends_with('/') {
+                    return Err(CommandError::failed(format!(
+                        "the prefix of a document must end in a slash; use `{name}/`"
+                    )));
+                }
+                let kvs = self.range(name, true).await?;
+                prefix::document(name, &kvs, encoding(self.store(), name.as_bytes()).await?)?
             }
             Source::Cluster(name) => endpoints::of_cluster(self.session, name).await?,
             Source::Service(name) => endpoints::of_service(self.session, name).await?,
         };
         self.values.insert(source, value.clone());
         Ok(value)
+    }
+
+    fn check_capacity(&self) -> Result<(), CommandError> {
+        if self.values.len() < SOURCES_MAX {
+            return Ok(());
+        }
+        Err(CommandError::failed(format!(
+            "the template reads more than {SOURCES_MAX} keys, prefixes, clusters and services; \
+             read many keys at once with keys(PREFIX)"
+        )))
     }
 
     async fn range(&mut self, name: &str, is_prefix: bool) -> Result<Vec<KeyValue>, CommandError> {
@@ -129,58 +190,36 @@ impl<'a> Inputs<'a> {
 
     /// Returns when a value may have changed. That includes a compaction or an outage:
     /// the next render reads everything again, and reports the error if it persists.
-    pub(super) async fn changed(&self) {
-        let each = self
-            .values
-            .iter()
-            .map(|(source, old)| self.source_changed(source, old));
-        if FuturesUnordered::from_iter(each).next().await.is_none() {
-            std::future::pending::<()>().await;
+    pub(super) async fn changed(&mut self) {
+        let (session, revision) = (self.session, self.revision.unwrap_or(0));
+        let watched = self.values.keys().filter_map(Source::watched);
+        let polled = (self.values.iter())
+            .filter(|(source, _)| matches!(source, Source::Cluster(_) | Source::Service(_)));
+        let polls = polled.map(|(source, old)| poll(session, source, old));
+        let mut polls = FuturesUnordered::from_iter(polls);
+        tokio::select! {
+            () = self.watches.changed(session.store(), watched, revision) => {}
+            Some(()) = polls.next() => {}
         }
     }
 
-    async fn source_changed(&self, source: &Source, old: &Value) {
-        loop {
-            let current = match source {
-                Source::Key(key) => return self.range_changed(key, false).await,
-                Source::Prefix(prefix) => return self.range_changed(prefix, true).await,
-                Source::Cluster(name) => endpoints::of_cluster(self.session, name).await,
-                Source::Service(name) => endpoints::of_service(self.session, name).await,
-            };
-            if current.as_ref() != Ok(old) {
-                return;
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    async fn range_changed(&self, name: &str, is_prefix: bool) {
-        let (key, range_end) = range(name.as_ref(), is_prefix);
-        let request = WatchCreateRequest {
-            key: key.into(),
-            range_end: range_end.into(),
-            start_revision: self.revision.unwrap_or(0) + 1,
-            ..Default::default()
-        };
-        let mut feed = Feed::new(self.session.store(), request, FeedOptions::default());
-        let outage = Notify::new();
-        let has_failed = tokio::select! {
-            update = feed.next(|_| outage.notify_one()) => update.is_err(),
-            () = outage.notified() => true,
-        };
-        if has_failed {
-            // A store that refuses every watch is polled.
-            sleep(POLL_INTERVAL).await;
-        }
+    /// Makes the next wait open new watches, in case that their server has silently fallen behind.
+    pub(super) fn close_watches(&mut self) {
+        self.watches.close();
     }
 }
 
-/// The key or the value of `kv` as a string.
-fn text(kv: &KeyValue, part: &[u8]) -> Result<Value, CommandError> {
-    str::from_utf8(part).map(Value::from).map_err(|_| {
-        CommandError::failed(format!(
-            "the key `{}` or its value is not UTF-8 text; for binary values, use `skein watch`",
-            escape::line(&kv.key)
-        ))
-    })
+/// Returns when the endpoints of `source` are no longer `old`.
+async fn poll(session: &Session, source: &Source, old: &Value) {
+    loop {
+        let current = match source {
+            Source::Cluster(name) => endpoints::of_cluster(session, name).await,
+            Source::Service(name) => endpoints::of_service(session, name).await,
+            Source::Key(_) | Source::Prefix(_) | Source::Document(_) => return,
+        };
+        if current.as_ref() != Ok(old) {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }

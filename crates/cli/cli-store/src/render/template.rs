@@ -6,17 +6,22 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use cli_base::error::CommandError;
 use minijinja::syntax::SyntaxConfig;
-use minijinja::value::{Rest, Serde};
-use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
+use minijinja::value::{Rest, Serde, ValueKind};
+use minijinja::{
+    AutoEscape, Environment, Error, ErrorKind, Output, State, UndefinedBehavior, Value,
+    escape_formatter,
+};
 use store_api::errors;
 use tokio::sync::{mpsc, oneshot};
 
 use super::chains::{self, LINKS_MAX};
 use super::inputs::{Inputs, Source};
+use super::prefetch::Prefetched;
 
 const TEMPLATE_BYTES_MAX: usize = 4 << 20;
 const OUTPUT_BYTES_MAX: usize = 64 << 20;
@@ -67,6 +72,7 @@ impl Template {
         environment.set_syntax(syntax);
         environment.set_auto_escape_callback(|_| AutoEscape::None);
         environment.set_undefined_behavior(UndefinedBehavior::Strict);
+        environment.set_formatter(format);
         environment.set_fuel(Some(STEPS_MAX));
         environment.add_filter("fromjson", from_json);
         environment.add_function("fail", |message: String| -> Result<Value, Error> {
@@ -77,23 +83,10 @@ impl Template {
         Ok(Self { name, environment })
     }
 
-    /// Renders the current state. Afterwards `inputs` holds what was read, even after an error.
-    pub(super) async fn render(&self, inputs: &mut Inputs<'_>) -> Result<String, CommandError> {
-        let lost = [errors::compacted(), errors::future_revision()];
-        for _ in 0..RESTARTS_MAX {
-            match self.attempt(inputs).await {
-                Err(error) if lost.iter().any(|it| error.message.ends_with(it.message())) => {}
-                result => return result,
-            }
-        }
-        self.attempt(inputs).await
-    }
-
-    async fn attempt(&self, inputs: &mut Inputs<'_>) -> Result<String, CommandError> {
-        inputs.clear();
+    async fn evaluate(&self, inputs: &mut Inputs<'_>) -> Result<String, CommandError> {
         let (sender, mut requests) = mpsc::channel(1);
         let (name, mut environment) = (self.name.clone(), self.environment.clone());
-        add_functions(&mut environment, sender);
+        add_functions(&mut environment, sender, inputs.prefetched());
         let failed = |cause: &str| CommandError::failed(format!("{}: {cause}", self.name));
         let thread = spawn(&self.name, move || {
             environment.get_template(&name)?.render(())
@@ -110,6 +103,38 @@ impl Template {
         }
         Ok(text)
     }
+}
+
+/// Renders the current state with each template, all at one revision. Afterwards `inputs` holds what
+/// was read, even after an error.
+pub(super) async fn render(
+    templates: &[Template],
+    inputs: &mut Inputs<'_>,
+) -> Result<Vec<String>, CommandError> {
+    let lost = [errors::compacted(), errors::future_revision()];
+    for _ in 0..RESTARTS_MAX {
+        match attempt(templates, inputs).await {
+            Err(error) if lost.iter().any(|it| error.message.ends_with(it.message())) => {}
+            result => return result,
+        }
+    }
+    attempt(templates, inputs).await
+}
+
+async fn attempt(
+    templates: &[Template],
+    inputs: &mut Inputs<'_>,
+) -> Result<Vec<String>, CommandError> {
+    inputs.begin().await?;
+    let evaluated = async {
+        let mut texts = Vec::new();
+        for template in templates {
+            texts.push(template.evaluate(inputs).await?);
+        }
+        Ok(texts)
+    };
+    let texts = evaluated.await;
+    inputs.end().and(texts)
 }
 
 fn spawn<T: Send + 'static>(
@@ -139,7 +164,11 @@ fn read_text(path: &Path) -> io::Result<String> {
     Ok(text.trim_start_matches(BOM).to_owned())
 }
 
-fn add_functions(environment: &mut Environment<'static>, requests: mpsc::Sender<Request>) {
+fn add_functions(
+    environment: &mut Environment<'static>,
+    requests: mpsc::Sender<Request>,
+    prefetched: Arc<Prefetched>,
+) {
     let read = move |source| -> Result<Value, Error> {
         let (response, receiver) = oneshot::channel();
         let _ = requests.blocking_send(Request { source, response });
@@ -153,11 +182,15 @@ fn add_functions(environment: &mut Environment<'static>, requests: mpsc::Sender<
         environment.add_function(function, move |name: &str| read(source(name.to_owned())));
     };
     add("keys", Source::Prefix);
+    add("document", Source::Document);
     add("endpoints", Source::Cluster);
     add("service", Source::Service);
     // With `Option`, a default of `none` would count as no default.
     environment.add_function("key", move |name: &str, default: Rest<Value>| {
-        let value = read(Source::Key(name.to_owned()))?;
+        let value = match prefetched.get(name) {
+            Some(value) => value,
+            None => read(Source::Key(name.to_owned()))?,
+        };
         match &default[..] {
             [_, _, ..] => Err(Error::from(ErrorKind::TooManyArguments)),
             _ if !value.is_undefined() => Ok(value),
@@ -167,6 +200,18 @@ fn add_functions(environment: &mut Environment<'static>, requests: mpsc::Sender<
             )))),
         }
     });
+}
+
+/// The engine would print `False`, `None` and `['a']`, which only Python reads.
+fn format(out: &mut Output<'_>, state: &mut State<'_, '_>, value: &Value) -> Result<(), Error> {
+    if matches!(
+        value.kind(),
+        ValueKind::String | ValueKind::Number | ValueKind::Undefined
+    ) {
+        return escape_formatter(out, state, value);
+    }
+    let json = state.apply_filter("tojson", std::slice::from_ref(value))?;
+    escape_formatter(out, state, &json)
 }
 
 fn from_json(text: &str) -> Result<Value, Error> {
