@@ -242,7 +242,7 @@ fn a_new_ca_restores_all_that_is_not_secret() {
     assert_reports(&test_restore(&file, &key).exits(3), "Secret/shop");
 
     mesh.apply(&config);
-    mesh.skein(&["config", "rollback", "1", "--wait"]).ok();
+    mesh.skein(&["config", "rollback", "2", "--wait"]).ok();
     until("the Secret is served", || serves_secret(&mesh.nodes[0]));
     mesh.add_server();
     mesh.login("admin").skein(&save).ok();

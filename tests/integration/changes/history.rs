@@ -151,9 +151,9 @@ fn a_replaced_secret_can_be_restored_after_its_data_key_is_purged() {
 
     let (admin, viewer) = (mesh.login("admin"), mesh.login("viewer"));
     for read in [
-        &["show", "2"][..],
-        &["show", "1", "--full"],
-        &["diff", "0", "2"],
+        &["show", "3"][..],
+        &["show", "2", "--full"],
+        &["diff", "0", "3"],
     ] {
         let shown = viewer.skein(&[&["config"], read, &["-o", "json"]].concat());
         let shown = shown.ok().stdout;
@@ -166,16 +166,17 @@ fn a_replaced_secret_can_be_restored_after_its_data_key_is_purged() {
     // Admission opens the restored key to compare it with the certificate.
     admin.skein(&["config", "rollback"]).ok();
     let expected = [
-        "1 write created:shop",
-        "2 write changed:shop",
-        "4 rollback changed:shop",
+        "1 write created:all-keys",
+        "2 write created:shop",
+        "3 write changed:shop",
+        "5 rollback changed:shop",
     ];
     assert_eq!(summary(&mesh), expected);
     assert!(mesh.try_apply(&old, &[]).ok().stdout.contains("unchanged"));
     let versions = versions(&mesh);
-    assert_eq!(versions[0]["author"], mesh.nodes[0].name.as_str());
-    assert_ne!(versions[2]["author"], versions[0]["author"]);
-    assert_eq!(versions[2]["author_verified"], true);
+    assert_eq!(versions[1]["author"], mesh.nodes[0].name.as_str());
+    assert_ne!(versions[3]["author"], versions[1]["author"]);
+    assert_eq!(versions[3]["author_verified"], true);
 }
 
 #[test]

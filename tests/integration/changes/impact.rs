@@ -66,7 +66,7 @@ fn a_change_that_fails_an_agents_traffic_is_staged_only_if_that_is_accepted() {
         .json();
     assert_eq!(refused["impact"]["rows"][0]["traffic"], "port 8080");
     assert!(
-        refused["refused"] == true && refused["config_revision"] == 1,
+        refused["refused"] == true && refused["config_revision"] == 2,
         "{refused}"
     );
 

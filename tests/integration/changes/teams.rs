@@ -375,7 +375,7 @@ fn an_owner_withdraws_a_cluster_that_another_team_uses() {
     assert!(doctor.contains("pay/psp is not shared"), "{doctor}");
     share("blog");
     assert_eq!(statuses(), [200, 200]);
-    pay.run("config rollback 2 --wait").ok();
+    pay.run("config rollback 3 --wait").ok();
     assert_eq!(statuses(), [503, 200]);
 
     // Stages would revert it for the requests that it is meant to fail.

@@ -173,7 +173,7 @@ fn servers_that_are_all_reverted_continue_from_the_newest_copy() {
     wait_for_skip(&mesh.nodes[0]);
 }
 
-/// Reverts the server to version 1 while its agent, which is left paused, runs version 3. Returns
+/// Reverts the server to version 2 while its agent, which is left paused, runs version 4. Returns
 /// the upstreams `kept`, `lost` and `new`.
 fn revert_behind_agent() -> (SecureMesh, [Upstream; 3]) {
     real_timeouts();
@@ -186,7 +186,7 @@ fn revert_behind_agent() -> (SecureMesh, [Upstream; 3]) {
     put(&mesh.nodes[0], "key");
     mesh.apply(&upstreams[2].config());
     mesh.apply(&upstreams[1].config());
-    until("the agent has version 3", || serves(&mesh.nodes[1], "lost"));
+    until("the agent has version 4", || serves(&mesh.nodes[1], "lost"));
     assert!(
         !mesh.nodes[0].has_logged(&[WENT_BACK]),
         "a restart is no revert"

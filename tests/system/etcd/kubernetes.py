@@ -31,11 +31,12 @@ def main() -> None:
     with sandbox(isolated=True) as box:
         mesh = Mesh(loopback_nodes(box, 3, "--config=node.yaml"))
         examples = {f"m{n}:2379": it for n, it in enumerate(mesh.addresses("client"), 1)} | {"/etc/skein": box.home}
-        certificates, node_config, user, limit_viewers, flags = code_blocks("store/kubernetes.md", examples)
+        blocks = code_blocks("store/kubernetes.md", examples)
+        certificates, node_config, user, limit_viewers, no_history, flags = blocks
         box.run("sh", "-ec", certificates)
         box.write("node.yaml", node_config)
         box.skein("login", mesh.init().server().token("admin"))
-        box.run("sh", "-ec", user + limit_viewers)
+        box.run("sh", "-ec", user + limit_viewers + no_history)
 
         api = ApiServer(box, *flags.split(), "--etcd-compaction-interval=15s")
         api.start_clients("watch=true")
@@ -54,6 +55,7 @@ def main() -> None:
         api.wait_for_writes()
         eventually("the API server compacts", lambda: "compacted" in box.attempt("skein", "get", "a", "--rev=1").stderr)
         api.finish()
+        confirm("KeyPolicy" not in box.skein("config", "list"), "no policy keeps the API server's earlier values")
 
 
 if __name__ == "__main__":

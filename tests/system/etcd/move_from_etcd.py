@@ -130,6 +130,7 @@ def follow_the_guide(shell: Shell) -> None:
     report = shell.run(cut_over)
     confirm(follower.wait(TIMEOUT_SECONDS) == 0, "--follow ends at the cut-over")
     confirm("new password" in report and "shop" in report, "the users without a password are listed")
+    confirm("deleted KeyPolicy/all-keys" in report, "the new mesh's policy is deleted")
     confirm("viewer" not in report, "viewers no longer have access to the imported keys")
     confirm("/shop/stock" in shell.run(set_passwords), "an imported user reads its keys")
     confirm("skein user passwd root" in report and "/shop/stock" in shell.run(set_root), "root gets a password")

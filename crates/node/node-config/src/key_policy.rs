@@ -33,10 +33,13 @@ pub fn warnings(
         let mut texts = Vec::new();
         if let Some(old) = old.filter(|it| it.history.is_some() && !has_history(after, &it.prefix))
         {
+            let keys = match old.prefix.as_str() {
+                "" => "keys without another policy".to_owned(),
+                prefix => format!("`{prefix}`"),
+            };
             texts.push(format!(
-                "the history of `{}` will be deleted in 24 hours; apply the previous policy \
-                 before then to keep it",
-                old.prefix
+                "the history of {keys} will be deleted in 24 hours; apply the previous policy \
+                 before then to keep it"
             ));
         }
         if let Some(new) = new.filter(|it| old != Some(*it)) {
