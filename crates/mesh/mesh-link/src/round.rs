@@ -6,11 +6,14 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use model::HostPort;
 use rpc::Session;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::dial::DialError;
 use crate::link::{STAGGER, ServerLink};
+
+/// How long a preferred server has no precedence after a call has failed on it.
+const DEMOTION_TIME: Duration = Duration::from_secs(30);
 
 /// The connection to a server that has just responded.
 #[derive(Debug, Clone)]
@@ -27,6 +30,7 @@ pub struct Round {
     pub(crate) link: ServerLink,
     pub(crate) tried: Vec<HostPort>,
     pub(crate) uses_fallbacks: bool,
+    preferred: Option<HostPort>,
     /// The error of a server that responded explains more than that of one which is down.
     call_error: Option<String>,
 }
@@ -38,6 +42,7 @@ impl ServerLink {
             link: self.clone(),
             tried: Vec::new(),
             uses_fallbacks: true,
+            preferred: None,
             call_error: None,
         }
     }
@@ -75,6 +80,12 @@ impl ServerLink {
 
     /// Makes `server` the whole node's last choice.
     pub fn demote(&self, server: &HostPort) {
+        self.table().send_if_modified(|table| {
+            for entry in table.servers.iter_mut().filter(|it| it.address == *server) {
+                entry.demoted_at = Some(Instant::now());
+            }
+            false
+        });
         self.reorder(|it| it == server);
     }
 
@@ -89,6 +100,15 @@ impl ServerLink {
 }
 
 impl Round {
+    /// Starts with `server`, whatever the link's order, unless it was demoted recently.
+    #[must_use]
+    pub fn preferring(self, server: Option<HostPort>) -> Self {
+        Self {
+            preferred: server,
+            ..self
+        }
+    }
+
     /// The first remaining server to respond within `limit`, which the whole node then prefers.
     ///
     /// # Errors
@@ -121,9 +141,15 @@ impl Round {
 
     /// Records that a call on `server` failed, and demotes it.
     pub fn failed(&mut self, server: &HostPort, error: &str) {
-        let error = error.trim_start_matches("skein: ");
-        self.call_error = Some(format!("server {server}: {error}"));
+        self.pass_over(server, error);
         self.link.demote(server);
+    }
+
+    /// Records why `server`, which responds promptly, is of no use now. It stays preferred.
+    pub fn pass_over(&mut self, server: &HostPort, reason: &str) {
+        let reason = reason.trim_start_matches("skein: ");
+        self.call_error = Some(format!("server {server}: {reason}"));
+        self.link.reorder(|it| it == server);
     }
 
     /// The servers that are left, each with the head start of those before it.
@@ -131,12 +157,18 @@ impl Round {
         let mut order = self.link.servers();
         order.retain(|it| !self.tried.contains(it));
         let table = self.link.table().borrow();
+        let preferred = self.preferred.as_ref().filter(|it| {
+            let demoted_at = table.get(it).and_then(|server| server.demoted_at);
+            demoted_at.is_none_or(|it| it.elapsed() >= DEMOTION_TIME)
+        });
+        order.sort_by_key(|it| Some(it) != preferred);
         let (mut remaining, mut connected) = (Vec::new(), 0_u32);
         for (position, server) in (0_u32..).zip(order.iter().filter_map(|it| table.get(it))) {
             if !server.is_fallback {
                 // The link staggers the dials itself.
                 remaining.push((server.address.clone(), STAGGER * connected));
-                connected += u32::from(server.session().is_some());
+                let is_awaited = Some(&server.address) == preferred && server.error.is_none();
+                connected += u32::from(is_awaited || server.session().is_some());
             } else if self.uses_fallbacks {
                 remaining.push((server.address.clone(), STAGGER * position));
             }

@@ -2,6 +2,7 @@
 
 use model::HostPort;
 use rpc::Session;
+use tokio::time::Instant;
 
 use crate::dial::DialError;
 
@@ -22,6 +23,8 @@ pub(crate) struct Server {
     /// The number of dials that have finished, and the error of the last.
     pub(crate) outcomes: u64,
     pub(crate) error: Option<DialError>,
+    /// When a call last failed on it.
+    pub(crate) demoted_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -62,6 +65,7 @@ impl Table {
                     dial: None,
                     outcomes: 0,
                     error: None,
+                    demoted_at: None,
                 };
                 let position = rand::random_range(0..=self.servers.len());
                 self.servers.insert(position, server);
