@@ -6,9 +6,11 @@ use cli_base::client::session::{MeshCommand, Session};
 use cli_base::client::views::{ViewQuery, note_missing_nodes, parse_limit, qualified, short_name};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
-use cli_base::output::{Output, StyledReport, TextWriter};
+use cli_base::output::{Output, StyledReport, TextWriter, age};
 use mesh_report::report::SettingsState;
-use mesh_report::view::{InstanceHealth, Instances, ServiceInstances, SettingsRow, ViewName};
+use mesh_report::view::{
+    InstanceHealth, Instances, KeysState, ServiceInstances, ServiceKeys, SettingsRow, ViewName,
+};
 use serde::Serialize;
 
 /// List the services, or the instances of one
@@ -90,6 +92,11 @@ impl StyledReport for ServicesReport {
         if self.lists_instances && probes.any(|it| it.report.failure.is_some()) {
             writeln!(out)?;
             probe_table(&services[0]).write(out)?;
+        }
+        let keys = services.first().and_then(|it| it.keys.as_ref());
+        if let Some(keys) = keys.filter(|it| self.lists_instances && !it.instances.is_empty()) {
+            writeln!(out)?;
+            keys_table(keys, self.view.origin.time_ms).write(out)?;
         }
         match services.first().map(|it| (it, commands(it))) {
             Some((service, rows)) if self.lists_instances && !rows.is_empty() => {
@@ -178,6 +185,29 @@ fn probe_table(service: &ServiceInstances) -> Table {
             None => String::new(),
         };
         table.row([row.node.clone(), row.report.address.clone(), result]);
+    }
+    table
+}
+
+fn keys_table(keys: &ServiceKeys, now_ms: u64) -> Table {
+    let ago = |ms: u64| format!("{} ago", age::since(Some(ms / 1000), now_ms / 1000));
+    let mut table = Table::new(&["NODE", "HOLDER", "KEYS", "SINCE", "REASON", "LAST ERROR"]);
+    for row in &keys.instances {
+        let state = match row.state {
+            KeysState::Current => "CURRENT",
+            KeysState::Behind => "BEHIND",
+            KeysState::Unknown => "UNKNOWN",
+        };
+        let error = row.last_error.as_ref();
+        let error = error.map(|it| format!("{}: {} {}", ago(it.time_ms), it.status, it.message));
+        table.row([
+            row.node.clone(),
+            row.id.clone(),
+            state.to_owned(),
+            row.since_ms.map(ago).unwrap_or_default(),
+            row.reason.clone().unwrap_or_default(),
+            error.unwrap_or_default(),
+        ]);
     }
     table
 }

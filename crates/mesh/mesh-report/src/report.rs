@@ -53,7 +53,7 @@ pub use vitals::{CRASH_WINDOW, Crashes, StoreVitals, Vitals};
 pub use xds::XdsReport;
 
 use crate::event::Event;
-pub use crate::view::{InstanceProbe, InstanceSettings, SettingsState};
+pub use crate::view::{InstanceProbe, InstanceSettings, KeysHolder, SettingsState};
 
 /// The parts of a report that the caller wants. The default is the header alone.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +88,7 @@ pub struct ReportRequest {
     pub failures: Option<FailureQuery>,
     /// Selects [`Report::observed`].
     pub observed: bool,
-    /// Selects [`Report::settings`] and [`Report::probes`].
+    /// Selects [`Report::settings`], [`Report::probes`] and [`Report::keys`].
     pub settings: bool,
     /// Selects [`Report::instances`].
     pub instances: bool,
@@ -178,6 +178,9 @@ pub struct Report {
     /// The probes of the node's instances, which 0.3 does not report.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub probes: Vec<InstanceProbe>,
+    /// The node's instances of Services with keys, which 0.6 does not report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys: Option<Vec<KeysHolder>>,
     /// The traffic of single service instances, which 0.3 does not report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub instances: Option<InstanceTraffic>,

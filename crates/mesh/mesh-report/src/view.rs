@@ -13,6 +13,7 @@ mod events;
 mod explain;
 mod graph;
 mod instances;
+mod keys;
 mod overview;
 mod services;
 mod settings;
@@ -34,6 +35,7 @@ pub use graph::{GraphEdge, GraphLayer, GraphNode, Layer, TrafficGraph};
 pub use instances::{
     InstanceHealth, InstanceProbe, InstanceRow, Instances, ProbeRow, ServiceInstances,
 };
+pub use keys::{HeldKeys, KeysError, KeysHolder, KeysRow, KeysState, ServiceKeys};
 pub use overview::{NodeRow, Overview, Sample};
 pub use services::{CallRow, ObservedRow, RuleRow, ServiceRow, Services, Unmatched};
 pub use settings::{InstanceSettings, ServiceSettings, SettingsRow, SettingsState};

@@ -151,8 +151,13 @@ export interface SettingsRow {
 }
 export interface ProbeRow { node: string; service: string; instance: string; address: string; failure: string }
 export interface ServiceSettings { resource: string | null; version: string | null; instances: SettingsRow[] }
+export interface KeysRow {
+  node: string; id: string; state: "current" | "behind" | "unknown"; since_ms: number | null; reason: string | null;
+  last_error: { time_ms: number; status: number; message: string } | null;
+}
+export interface ServiceKeys { prefix: string; instances: KeysRow[] }
 export interface Services extends View {
-  settings?: Record<string, ServiceSettings>; failed_probes?: ProbeRow[];
+  settings?: Record<string, ServiceSettings>; keys?: Record<string, ServiceKeys>; failed_probes?: ProbeRow[];
   width: number; height: number; services: ServiceRow[]; calls: CallRow[]; omitted: number;
 }
 export interface ServiceRow {

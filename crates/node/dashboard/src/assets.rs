@@ -54,6 +54,7 @@ const FILES: &[(&str, &str)] = embed![
     "pages/rollout-card.js",
     "pages/rollouts.js",
     "pages/services-drawing.js",
+    "pages/services-keys.js",
     "pages/services-settings.js",
     "pages/services.js",
     "pages/source.js",

@@ -9,7 +9,7 @@
 //! | `cache`, `topology`, `snapshot` | What is fetched once and shared between viewers |
 //! | `document` | Resources as YAML, and their diffs |
 //! | `certificates_part` | What this node reports about its certificates |
-//! | `settings` | The Settings, holders and probes of services, for several views |
+//! | `settings`, `keys` | The Settings, holders, probes and keys of services, for several views |
 //! | `survey`, `monitor` | The facts from which problems are found, and the task that gathers them regularly |
 //! | `confirmation`, `crashes` | What keeps restarts from beginning and ending problems |
 //! | `team` | The views of a user who may read only some namespaces |
@@ -29,6 +29,7 @@ mod events;
 mod explain;
 mod history;
 mod instances;
+mod keys;
 mod monitor;
 mod overview;
 mod parameters;

@@ -15,6 +15,7 @@ use node_base::state::active_config::ActiveConfig;
 use node_base::state::info::NodeInfo;
 use node_proxy::discovery::registrations::Registrations;
 use node_trust::identity::local::LocalIdentity;
+use node_trust::secrets::data_keys::DataKeys;
 use proxy_server::ProxyServer;
 use tokio::sync::watch;
 
@@ -23,6 +24,8 @@ use crate::certificates::CertificateKeeper;
 use crate::dns::{self, DnsTask};
 use crate::health::{Conditions, HealthTracker, Hosts};
 use crate::instances::LocalInstances;
+use crate::keys::copies::Copies;
+use crate::keys::followers::FollowerReports;
 use crate::problems::Problems;
 use crate::registrar::Registrar;
 use crate::sessions::{SessionHandles, Sessions};
@@ -39,6 +42,7 @@ pub struct HostSources {
     pub sessions: Sessions,
     pub settings: LocalSettings,
     pub certificates: CertificateKeeper,
+    pub data_keys: DataKeys,
 }
 
 /// The running parts.
@@ -49,6 +53,7 @@ pub struct ServiceHost {
     pub settings: LocalSettings,
     pub tasks: Tasks,
     pub instances: LocalInstances,
+    pub followers: FollowerReports,
     conditions: watch::Sender<Conditions>,
     identity: watch::Sender<Option<LocalIdentity>>,
     executor: Executor,
@@ -64,6 +69,7 @@ impl ServiceHost {
             sessions,
             settings,
             certificates,
+            data_keys,
         } = sources;
         dns::release_stored(dns_address(options));
         let conditions = watch::Sender::default();
@@ -77,6 +83,10 @@ impl ServiceHost {
             active,
         };
         let host = Self {
+            followers: FollowerReports {
+                followers: sessions.followers(),
+                active: catalog.active.clone(),
+            },
             problems: Problems {
                 has_builtin_ca: options.has_builtin_ca,
                 catalog: catalog.clone(),
@@ -96,7 +106,7 @@ impl ServiceHost {
             zone: options.zone.clone(),
         };
         host.executor.enter(|| {
-            host.start_sessions(options, sessions);
+            host.start_sessions(options, sessions, data_keys);
             let link = drive_server_link(host.identity.subscribe());
             host.tasks.spawn("server link", link);
             if options.has_builtin_ca {
@@ -175,13 +185,14 @@ impl ServiceHost {
         }
     }
 
-    fn start_sessions(&self, options: &NodeOptions, sessions: Sessions) {
+    fn start_sessions(&self, options: &NodeOptions, sessions: Sessions, data_keys: DataKeys) {
         let handles = SessionHandles {
             socket: options.services.socket.clone(),
             node: options.target(),
             catalog: self.catalog.clone(),
             dns: dns_address(options),
             identity: self.identity.subscribe(),
+            copies: Copies::new(options, self.catalog.active.clone(), data_keys),
             settings: self.settings.clone(),
             certificates: self.certificates.clone(),
             instances: self.instances.clone(),

@@ -54,6 +54,8 @@ pub(crate) use self::warnings::{Origin, Warnings};
 use crate::catalog::Catalog;
 use crate::certificates::CertificateKeeper;
 use crate::instances::LocalInstances;
+use crate::keys::copies::Copies;
+use crate::keys::followers::Followers;
 use crate::keys::relay::NodeIdentity;
 use crate::settings::LocalSettings;
 
@@ -82,6 +84,7 @@ pub struct SessionHandles {
     pub certificates: CertificateKeeper,
     pub instances: LocalInstances,
     pub identity: NodeIdentity,
+    pub(crate) copies: Copies,
     pub settings: LocalSettings,
 }
 
@@ -102,6 +105,10 @@ impl Sessions {
         &self.callers.warnings
     }
 
+    pub(crate) fn followers(&self) -> Followers {
+        self.callers.followers.clone()
+    }
+
     /// Serves the service socket. Dropping the future ends all sessions.
     pub async fn run(self, handles: SessionHandles) {
         let static_callers = StaticCallers {
@@ -113,6 +120,7 @@ impl Sessions {
             catalog: handles.catalog.clone(),
             callers: Arc::clone(&self.callers),
             identity: handles.identity,
+            copies: handles.copies,
         });
         let session = Session {
             keys: Arc::clone(&self.keys),

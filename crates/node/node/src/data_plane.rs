@@ -103,6 +103,7 @@ impl DataPlane {
             proxy: Arc::clone(&proxy),
             active: active.subscribe(),
             sessions,
+            data_keys: data_keys.clone(),
             settings: LocalSettings::new(options, active.subscribe(), keys, events.clone()),
             certificates: CertificateKeeper::restore(
                 options,

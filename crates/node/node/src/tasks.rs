@@ -403,6 +403,7 @@ fn start_service_tasks(node: &Node) {
     let (data_plane, host) = (&node.data_plane, &node.data_plane.services);
     let reports = node.reporters.local();
     reports.add_part(Arc::new(host.certificates.clone()));
+    reports.add_part(Arc::new(host.followers.clone()));
     reports.add_part(Arc::new(host.instances.clone()));
     reports.add_part(Arc::new(host.problems.clone()));
     reports.add_part(Arc::new(host.settings.clone()));

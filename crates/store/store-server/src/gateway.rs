@@ -31,7 +31,9 @@ use self::routes::Methods;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::keys::fuzz::requests as fuzz_key_requests;
 pub(crate) use self::keys::{HttpKeys, KeyReader};
-pub use self::keys::{KEYS_PATH, KeyQuery, check_browser, is_key_path, key_error};
+pub use self::keys::{
+    KEYS_PATH, KeyQuery, KeyRead, KeyTarget, check_browser, is_key_path, key_error,
+};
 pub use self::operation::{Operation, reject, rejection};
 pub use self::pages::MetricsText;
 pub(crate) use self::pages::Pages;

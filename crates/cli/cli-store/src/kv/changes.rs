@@ -2,6 +2,7 @@
 
 pub(super) mod apply;
 mod busy_keys;
+mod delivery;
 mod difference;
 pub(super) mod erase;
 pub(super) mod history;

@@ -1,5 +1,5 @@
 //! The `instances` view: services with their instances. Parameters: `service`, `limit`, and
-//! `settings` (`true` asks every node for its settings, holders and probes).
+//! `settings` (`true` asks every node for its settings, keys, holders and probes).
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use crate::view::common::Origin;
+use crate::view::keys::ServiceKeys;
 use crate::view::settings::{ServiceSettings, SettingsRow};
 
 /// The services of the mesh, as the responding node sees them.
@@ -19,6 +20,10 @@ pub struct Instances {
     pub services: Vec<ServiceInstances>,
     /// The number of services beyond the limit.
     pub omitted: usize,
+    /// The store's revision with which the keys of instances were compared. `None` if the nodes
+    /// were not asked, and from a server of 0.6.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys_revision: Option<i64>,
 }
 
 /// One service.
@@ -49,6 +54,9 @@ pub struct ServiceInstances {
     /// The probes of its instances, including those that have never passed and so are unregistered.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub probes: Vec<ProbeRow>,
+    /// Its keys, if it has any and the nodes were asked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys: Option<ServiceKeys>,
 }
 
 /// The probe of one instance.

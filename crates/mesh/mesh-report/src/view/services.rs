@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::view::common::{Health, Origin, Traffic};
 use crate::view::instances::ProbeRow;
+use crate::view::keys::ServiceKeys;
 use crate::view::settings::ServiceSettings;
 
 /// The services and their calls, with a drawing of the first of them. Lengths are CSS pixels.
@@ -32,6 +33,9 @@ pub struct Services {
     /// The Settings of those `services` that have any, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, ServiceSettings>,
+    /// The keys of those `services` that have any, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub keys: BTreeMap<String, ServiceKeys>,
     /// The instances of those `services` whose last probe has failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failed_probes: Vec<ProbeRow>,

@@ -7,6 +7,7 @@ import * as format from "../format.js";
 import { urlWith } from "../router.js";
 import { TRAFFIC_COLUMNS, badge, card, detail, empty, link, omitted, stateIcon, table } from "../widgets.js";
 import { drawing } from "./services-drawing.js";
+import { keysCard } from "./services-keys.js";
 import { settingsCard } from "./services-settings.js";
 
 const PROBES_MAX = 200;
@@ -43,6 +44,7 @@ export const services = {
       ),
       data.failed_probes && probesCard(data.failed_probes),
       data.settings && settingsCard(data.settings),
+      data.keys && keysCard(data.keys, data.origin.time_ms),
       configured.length > 0 && card({ title: "Policy" }, policies(configured), omitted(data.omitted)),
     ];
   },

@@ -7,9 +7,10 @@ use node_mesh::reports::{Fetched, Reporters};
 use node_services::catalog::Catalog;
 use proxy_config::compiled::ResourceName;
 use proxy_config::resource::NodeSelector;
-use store_mvcc::Caller;
+use store_mvcc::{Caller, Image};
 
 use crate::views::context::Context;
+use crate::views::keys::Delivery;
 use crate::views::parameters::Parameters;
 use crate::views::settings;
 
@@ -51,8 +52,10 @@ pub(super) fn build(
     });
     let shown = selected.by_ref().take(parameters.limit(DEFAULT_LIMIT)?);
     let mut settings = settings::by_service(&context.active.compiled.config, fetched);
+    let delivery = Delivery::new(context, catalog, fetched);
     let mut services = Vec::from_iter(shown.map(|service| ServiceInstances {
         settings: settings.remove(&service.name),
+        keys: delivery.of(service),
         ..catalog.describe(service)
     }));
     settings::add_reports(&mut services, fetched);
@@ -74,7 +77,12 @@ pub(super) fn build(
                 || selector.is_none_or(|it| may_select(it, &missing.node, context))
         });
     }
+    let compared = context
+        .image
+        .as_ref()
+        .filter(|_| !fetched.reports.is_empty());
     Ok(Instances {
+        keys_revision: compared.map(Image::revision),
         origin,
         services,
         omitted,

@@ -4,9 +4,11 @@ use dashboard::graph::{self, ServicesQuery, ShowCalls};
 use mesh_report::report::{Counters, ReportRequest};
 use mesh_report::view::{ObservedRow, Origin, Services, ViewError};
 use node_mesh::reports::Fetched;
+use node_services::catalog::Catalog;
 use proxy_config::compiled::Caller;
 
 use crate::views::context::Context;
+use crate::views::keys::Delivery;
 use crate::views::parameters::Parameters;
 use crate::views::settings;
 use crate::views::snapshot::RATE_WINDOW_SECS;
@@ -26,6 +28,7 @@ pub(super) fn request(parameters: &Parameters) -> Result<ReportRequest, ViewErro
 
 pub(super) fn build(
     context: &Context,
+    catalog: &Catalog,
     origin: Origin,
     fetched: &Fetched,
     parameters: &Parameters,
@@ -74,7 +77,18 @@ pub(super) fn build(
         let name = name.strip_prefix("default/").unwrap_or(name);
         row.report.failure.is_some() && view.services.iter().any(|it| it.name == name)
     }));
+    let delivery = Delivery::new(context, catalog, fetched);
+    let keys = config
+        .services
+        .values()
+        .filter(|it| it.keys.is_some())
+        .filter_map(|service| {
+            let name = service.name.to_string();
+            view.services.iter().find(|it| it.name == name)?;
+            Some((name, delivery.of(service)?))
+        });
     Ok(Services {
+        keys: keys.collect(),
         failed_probes,
         origin,
         observed,

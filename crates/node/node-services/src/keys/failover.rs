@@ -2,7 +2,7 @@
 //!
 //! A read is repeated on the next server, with what is left of its wait. A write whose response is
 //! lost is first settled by its id (see [`store_api::write_id`]), and sent again only if that
-//! cancelled it.
+//! cancelled it. A read of a document also passes through the node's [copy](super::copies).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,19 +10,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use lifecycle::Backoff;
-use mesh_link::{Connection, RelayedCall, ServerLink, Session};
+use mesh_link::{Connection, RelayedCall, Session};
 use rpc::Call;
 use store_api::errors;
 use store_api::verdict::{PROPOSED_KEY, Proposed};
 use store_api::write_id::{ID_KEY, WriteId};
-use store_server::{JSON_BYTES_MAX, KeyQuery, check_browser, key_error};
+use store_server::{JSON_BYTES_MAX, KeyQuery, KeyRead, check_browser, key_error};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::request::Parts;
-use tonic::codegen::http::{HeaderValue, Response, StatusCode, Uri};
+use tonic::codegen::http::{HeaderValue, Method, Response, StatusCode, Uri, header};
+use tonic::{Code, Status};
 
+use super::copies::{Origin, Rejection, Slot};
+use super::followers::Follower;
 use super::relay::{CONNECT_TIMEOUT, Health, Relay, SILENCE_MAX, lost, unreachable};
 
 /// How long a request looks for a server with a quorum.
@@ -31,29 +33,69 @@ const FAILOVER_MAX: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 /// How long a read waits at a server without a quorum, before the others are tried again.
 const STALE_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long silent servers delay a read that the node's copy can serve.
+const COPY_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-const ERROR_BYTES_MAX: usize = 16 << 10;
+const ERROR_BYTES_MAX: usize = RelayedCall::PERMIT_BYTES;
 const CANCELLED_HEADER: &str = "skein-write-cancelled";
 
 /// Responds to `call`, whose path is that of a key or prefix.
 pub(crate) async fn forward(relay: &Relay, call: Call) -> Response<Body> {
-    match Request::admit(relay, call).await {
-        Ok(request) => Box::pin(request.run()).await,
-        Err(status) => key_error(&Proposed::No.mark(status)),
+    let (head, body) = call.into_parts();
+    let follower = relay
+        .follower
+        .as_ref()
+        .filter(|_| head.method == Method::GET);
+    let read = KeyRead::parse(&head);
+    if let (Some(follower), Some(read)) = (follower, &read) {
+        follower.requested(read, std::time::Instant::now());
     }
+    let slot = (read.as_ref()).and_then(|it| relay.copies.slot(&relay.service, it));
+    let response = match Request::admit(relay, slot.as_ref(), Call::from_parts(head, body)).await {
+        Ok(request) => Box::pin(request.run()).await,
+        Err(status) => slot
+            .filter(|it| it.read.query.allows_stale && status.code() == Code::Unavailable)
+            .and_then(|it| it.respond_stale())
+            .unwrap_or_else(|| key_error(&Proposed::No.mark(status))),
+    };
+    match follower {
+        Some(follower) => record(follower, read.as_ref(), response).await,
+        None => response,
+    }
+}
+
+/// Notes the outcome of a GET. Only errors have no tag.
+async fn record(
+    follower: &Follower,
+    read: Option<&KeyRead>,
+    response: Response<Body>,
+) -> Response<Body> {
+    if let Some(tag) = response.headers().get(header::ETAG) {
+        read.inspect(|it| follower.responded(it, tag));
+        return response;
+    }
+    let (mut head, body) = response.into_parts();
+    let body = error_body(body).await;
+    follower.failed(head.status, &message(head.status, &body));
+    head.headers.remove(header::CONTENT_LENGTH);
+    Response::from_parts(head, Body::new(Full::new(body)))
 }
 
 /// A request that can be sent more than once.
 struct Request<'a> {
     relay: &'a Relay,
-    link: ServerLink,
+    /// Set for a read of a document that the node keeps.
+    slot: Option<&'a Slot<'a>>,
     permit: Arc<RelayedCall>,
     head: Parts,
     body: Bytes,
     _body_permits: Vec<OwnedSemaphorePermit>,
     allows_stale: bool,
     wait_end: Instant,
+    /// When it stops looking for a server with a quorum, and the latest time that extends that.
+    deadline: Instant,
+    horizon: Instant,
     /// The attempt of a write that may have been applied.
     unsettled: Option<WriteId>,
 }
@@ -61,8 +103,19 @@ struct Request<'a> {
 /// The response for the client, or the reason to try another server.
 type Attempt = Result<Response<Body>, String>;
 
+/// A pass in which no server with a quorum has responded.
+struct NoQuorum {
+    cause: String,
+    /// The server with the newest state, and its revision.
+    newest: Option<(u64, Connection)>,
+}
+
 impl<'a> Request<'a> {
-    async fn admit(relay: &'a Relay, call: Call) -> Result<Self, Status> {
+    async fn admit(
+        relay: &'a Relay,
+        slot: Option<&'a Slot<'a>>,
+        call: Call,
+    ) -> Result<Self, Status> {
         check_browser(call.headers(), call.uri())?;
         if call.headers().contains_key(ID_KEY) {
             return Err(Status::invalid_argument(format!(
@@ -77,73 +130,112 @@ impl<'a> Request<'a> {
         let (body, _body_permits) = timeout(BODY_TIMEOUT, buffer(body, permit.unread_permits()))
             .await
             .map_err(|_| Status::invalid_argument("skein: the request's body timed out"))??;
+        let now = Instant::now();
+        let wait_end = now + if is_read { query.wait } else { Duration::ZERO };
         Ok(Self {
             relay,
-            link,
+            slot,
             permit,
             head,
             body,
             _body_permits,
             allows_stale: is_read && query.allows_stale,
-            wait_end: Instant::now() + if is_read { query.wait } else { Duration::ZERO },
+            wait_end,
+            deadline: now + FAILOVER_MAX,
+            horizon: wait_end.max(now + SILENCE_MAX),
             unsettled: None,
         })
     }
 
     async fn run(mut self) -> Response<Body> {
-        let (mut backoff, mut deadline) = (BACKOFF, Instant::now() + FAILOVER_MAX);
-        // The time at a server with a leader does not count, up to the end of the wait.
-        let horizon = self.wait_end.max(Instant::now() + SILENCE_MAX);
-        let extended = || Instant::now().min(horizon) + FAILOVER_MAX;
+        let mut backoff = BACKOFF;
         loop {
-            let (mut round, mut leaderless) = (self.link.round(), Vec::new());
-            let cause = loop {
-                let connection = match round.select(CONNECT_TIMEOUT).await {
-                    Ok(connection) => connection,
-                    Err(cause) => break cause,
-                };
-                let error = match self.relay.probe(connection.session.clone()).await {
-                    Err(error) => error,
-                    Ok(Health { revision: None, .. }) => {
-                        "it serves no keys over HTTP; upgrade it to 0.6".to_owned()
-                    }
-                    Ok(health) if !health.has_leader => {
-                        leaderless.push((health.revision, connection.clone()));
-                        "no quorum".to_owned()
-                    }
-                    Ok(health) => match self.attempt(&connection, health.position).await {
-                        Ok(response) => return response,
-                        Err(error) => {
-                            deadline = extended();
-                            error
-                        }
-                    },
-                };
-                round.failed(&connection.server, &error);
+            let NoQuorum { cause, newest } = match self.try_servers().await {
+                Ok(response) => return response,
+                Err(outcome) => outcome,
             };
-            // Always the same server, or a client would alternate between their states.
-            let newest = (leaderless.into_iter().filter(|_| self.allows_stale))
-                .max_by_key(|(revision, connection)| (*revision, connection.server.clone()));
+            let is_usable = |revision: u64| match self.slot.and_then(Slot::get) {
+                Some(copy) => copy.revision.is_some_and(|it| revision.cast_signed() >= it),
+                None => true,
+            };
+            let newest = newest.filter(|(revision, _)| self.allows_stale && is_usable(*revision));
             if let Some((_, connection)) = newest {
                 let is_last = self.remaining_wait() <= STALE_WAIT_MAX;
                 if let Ok(response) = self.read(connection.session, true).await {
                     if is_last || response.status() != StatusCode::NOT_MODIFIED {
                         return response;
                     }
-                    deadline = extended();
+                    self.extend_deadline();
                     continue;
                 }
             }
-            if Instant::now() >= deadline {
-                return match self.unsettled {
-                    Some(_) => outcome_unknown(&cause),
-                    None => key_error(&Proposed::No.mark(Status::unavailable(format!(
-                        "skein: the node finds no server with a quorum: {cause}"
-                    )))),
-                };
+            match self
+                .slot
+                .filter(|_| self.allows_stale)
+                .and_then(Slot::respond_stale)
+            {
+                Some(copy) if copy.status() == StatusCode::OK => return copy,
+                Some(unchanged) if self.remaining_wait().is_zero() => return unchanged,
+                None if Instant::now() >= self.deadline => {
+                    return match self.unsettled {
+                        Some(_) => outcome_unknown(&cause),
+                        None => key_error(&Proposed::No.mark(Status::unavailable(format!(
+                            "skein: the node finds no server with a quorum: {cause}"
+                        )))),
+                    };
+                }
+                Some(_) | None => backoff.wait().await,
             }
-            backoff.wait().await;
         }
+    }
+
+    /// Tries each server with a quorum once.
+    async fn try_servers(&mut self) -> Result<Response<Body>, NoQuorum> {
+        let has_copy = self.allows_stale && self.slot.and_then(Slot::get).is_some();
+        let limit = if has_copy {
+            COPY_CONNECT_TIMEOUT
+        } else {
+            CONNECT_TIMEOUT
+        };
+        let (mut servers, mut leaderless) = (self.relay.servers(), Vec::new());
+        let cause = loop {
+            let connection = match servers.select(limit).await {
+                Ok(connection) => connection,
+                Err(cause) => break cause,
+            };
+            let error = match self.relay.probe(connection.session.clone()).await {
+                Err(error) => error,
+                Ok(Health { revision: None, .. }) => {
+                    "it serves no keys over HTTP; upgrade it to 0.6".to_owned()
+                }
+                Ok(Health {
+                    has_leader: false,
+                    revision: Some(revision),
+                    ..
+                }) => {
+                    servers.lacks_quorum(&connection.server);
+                    leaderless.push((revision, connection));
+                    continue;
+                }
+                Ok(health) => match self.attempt(&connection, health.position).await {
+                    Ok(response) => return Ok(response),
+                    Err(error) => {
+                        self.extend_deadline();
+                        error
+                    }
+                },
+            };
+            servers.failed(&connection.server, &error);
+        };
+        // Always the same server, or a client would alternate between their states.
+        let newest = (leaderless.into_iter())
+            .max_by_key(|(revision, connection)| (*revision, connection.server.clone()));
+        Err(NoQuorum { cause, newest })
+    }
+
+    /// The time at a server with a leader does not count, up to the end of the wait.
+    fn extend_deadline(&mut self) {
+        self.deadline = Instant::now().min(self.horizon) + FAILOVER_MAX;
     }
 
     async fn attempt(&mut self, connection: &Connection, position: Option<u64>) -> Attempt {
@@ -197,13 +289,54 @@ impl<'a> Request<'a> {
         }
     }
 
-    async fn read(&self, session: Session, is_stale: bool) -> Attempt {
+    async fn read(&self, session: Session, allows_stale: bool) -> Attempt {
+        let Some(slot) = self.slot else {
+            return self.send_read(session, self.call(), allows_stale).await;
+        };
+        // If the client has a version that the node lacks, the node fetches it before it waits.
+        let mut known = slot.get().filter(|it| slot.read.knows(&it.tag));
+        loop {
+            let (mut call, sent, has_waited) = (self.call(), Instant::now(), known.is_some());
+            match &known {
+                Some(it) => call
+                    .headers_mut()
+                    .insert(header::IF_NONE_MATCH, it.tag.clone()),
+                None => call.headers_mut().remove(header::IF_NONE_MATCH),
+            };
+            let response = self.send_read(session.clone(), call, allows_stale).await?;
+            match response.status() {
+                StatusCode::OK | StatusCode::NOT_MODIFIED => {}
+                StatusCode::FORBIDDEN => {
+                    slot.remove();
+                    return Ok(response);
+                }
+                _ if allows_stale && slot.get().is_some() => return Err(reason(response).await),
+                _ => return Ok(response),
+            }
+            let is_stale = KeyRead::is_stale(&response);
+            let origin = if is_stale {
+                Origin::Stale
+            } else {
+                Origin::Quorum(sent)
+            };
+            let document = match Box::pin(slot.receive(response, known, origin)).await {
+                Ok(document) => document,
+                Err(Rejection::Server(cause)) => return Err(cause.to_owned()),
+                Err(Rejection::Client(status)) => return Ok(key_error(&status)),
+            };
+            if has_waited || !slot.read.knows(&document.tag) || self.remaining_wait().is_zero() {
+                return Ok(slot.read.respond(document.tag, document.body, is_stale));
+            }
+            known = Some(document);
+        }
+    }
+
+    async fn send_read(&self, session: Session, mut call: Call, is_stale: bool) -> Attempt {
         let limit = if is_stale {
             STALE_WAIT_MAX
         } else {
             Duration::MAX
         };
-        let mut call = self.call();
         *call.uri_mut() = with_query(&self.head.uri, self.remaining_wait().min(limit), is_stale)
             .ok_or("the URL is too long")?;
         match self.relay.send(session, call, &self.permit).await {
@@ -280,9 +413,16 @@ fn has_failed(response: &Response<Body>) -> bool {
 /// The message of an error response.
 async fn reason(response: Response<Body>) -> String {
     let status = response.status();
-    let body = Limited::new(response.into_body(), ERROR_BYTES_MAX);
-    let body = body.collect().await.unwrap_or_default().to_bytes();
-    let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    message(status, &error_body(response.into_body()).await)
+}
+
+async fn error_body(body: Body) -> Bytes {
+    let body = Limited::new(body, ERROR_BYTES_MAX);
+    body.collect().await.unwrap_or_default().to_bytes()
+}
+
+fn message(status: StatusCode, body: &[u8]) -> String {
+    let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
     (json["error"].as_str()).map_or_else(|| status.to_string(), str::to_owned)
 }
 

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_link::{Connection, RelayedCall, ServerLink, Session};
+use mesh_link::{Connection, RelayedCall, Round, ServerLink, Session};
+use model::HostPort;
 use node_trust::identity::local::LocalIdentity;
 use proxy_config::compiled::ResourceName;
 use rpc::Call;
@@ -20,6 +21,8 @@ use tonic::codegen::Service as _;
 use tonic::codegen::http::{Request, Response, header};
 use tonic::{Code, Status};
 
+use super::copies::Copies;
+use super::followers::Follower;
 use super::{account, body, envelope, unread};
 
 /// How long a server may take to accept a connection, and to respond to the probe.
@@ -39,14 +42,26 @@ const RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Far below the size at which a server closes the connection, which the whole node shares.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
+const STARTING: &str = "it is still starting";
+
 /// The node's identity, once its control plane has started.
 pub(crate) type NodeIdentity = watch::Receiver<Option<LocalIdentity>>;
 
 /// The relay of one local connection.
 pub(crate) struct Relay {
     pub(crate) service: ResourceName,
+    pub(super) copies: Copies,
+    /// The instance that has opened the connection, unless that has ended.
+    pub(super) follower: Option<Arc<Follower>>,
     identity: NodeIdentity,
     server: Mutex<Option<Connection>>,
+}
+
+/// One pass over the servers, which starts with the node's own store if it has one.
+pub(super) struct Servers {
+    identity: NodeIdentity,
+    /// `None` until the node has its identity.
+    round: Option<Round>,
 }
 
 /// A server's response to the probe.
@@ -59,9 +74,16 @@ pub(super) struct Health {
 }
 
 impl Relay {
-    pub(crate) fn new(service: ResourceName, identity: NodeIdentity) -> Self {
+    pub(crate) fn new(
+        service: ResourceName,
+        identity: NodeIdentity,
+        copies: Copies,
+        follower: Option<Arc<Follower>>,
+    ) -> Self {
         Self {
             service,
+            copies,
+            follower,
             identity,
             server: Mutex::default(),
         }
@@ -100,7 +122,13 @@ impl Relay {
         let mut identity = self.identity.clone();
         drop(timeout(CONNECT_TIMEOUT, identity.wait_for(Option::is_some)).await);
         let link = identity.borrow().as_ref().map(|it| it.link().clone());
-        link.ok_or_else(|| "it is still starting".to_owned())
+        link.ok_or_else(|| STARTING.to_owned())
+    }
+
+    pub(super) fn servers(&self) -> Servers {
+        let mut identity = self.identity.clone();
+        let round = identity.borrow_and_update().as_ref().map(round_of);
+        Servers { identity, round }
     }
 
     /// Applies the limits that protect the link.
@@ -148,7 +176,7 @@ impl Relay {
         }
         *server = None;
         loop {
-            let (selected, has_leader) = self.select(&link).await?;
+            let (selected, has_leader) = self.select().await?;
             if has_leader || !needs_leader || Instant::now() >= deadline {
                 return Ok((link, server.insert(selected).clone()));
             }
@@ -157,8 +185,8 @@ impl Relay {
     }
 
     /// The first server with a leader, or else one that can still serve stale reads.
-    async fn select(&self, link: &ServerLink) -> Result<(Connection, bool), String> {
-        let (mut round, mut leaderless) = (link.round(), None);
+    async fn select(&self) -> Result<(Connection, bool), String> {
+        let (mut round, mut leaderless) = (self.servers(), None);
         loop {
             let connection = match round.select(CONNECT_TIMEOUT).await {
                 Ok(connection) => connection,
@@ -195,6 +223,43 @@ impl Relay {
             revision: number(envelope::REVISION_HEADER),
         })
     }
+}
+
+impl Servers {
+    /// The next server that responds within `limit`. A restart of the node's store replaces its
+    /// link, and the pass then starts over on the new one.
+    pub(super) async fn select(&mut self, limit: Duration) -> Result<Connection, String> {
+        loop {
+            let round = self.round.as_mut().ok_or(STARTING)?;
+            tokio::select! {
+                biased;
+                Ok(()) = self.identity.changed() => {}
+                selected = round.select(limit) => return selected,
+            }
+            self.round = self.identity.borrow_and_update().as_ref().map(round_of);
+        }
+    }
+
+    pub(super) fn failed(&mut self, server: &HostPort, error: &str) {
+        self.round
+            .iter_mut()
+            .for_each(|it| it.failed(server, error));
+    }
+
+    pub(super) fn lacks_quorum(&mut self, server: &HostPort) {
+        self.round
+            .iter_mut()
+            .for_each(|it| it.pass_over(server, "no quorum"));
+    }
+}
+
+fn round_of(identity: &LocalIdentity) -> Round {
+    let trust = identity.trust();
+    let own = trust
+        .servers
+        .iter()
+        .find(|it| it.id == identity.profile().id);
+    (identity.link().round()).preferring(own.and_then(|it| it.addresses.client.clone()))
 }
 
 /// Counts as in RFC 9113, 6.5.2.

@@ -24,6 +24,7 @@ use super::hazards::HIDDEN_REMEDY;
 use super::peer::{Holding, Peer};
 use super::quota::UserQuota;
 use super::warnings::Warnings;
+use crate::keys::followers::Followers;
 
 /// After a start, the time that running `skein run` processes get to reconnect. Until then, a
 /// connection that no session claims waits instead of being refused.
@@ -54,6 +55,7 @@ pub(super) struct CallerTable {
     is_settled: watch::Sender<bool>,
     openings: watch::Sender<()>,
     pub(super) warnings: Warnings,
+    pub(super) followers: Followers,
 }
 
 /// Held by a client that may be about to add a session.

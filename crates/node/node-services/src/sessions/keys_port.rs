@@ -26,6 +26,7 @@ use tonic::body::Body;
 
 use super::callers::CallerTable;
 use crate::catalog::Catalog;
+use crate::keys::copies::Copies;
 use crate::keys::relay::{NodeIdentity, Relay};
 use crate::keys::{account, failover, url};
 
@@ -76,6 +77,7 @@ pub(super) struct Connections {
     pub(super) catalog: Catalog,
     pub(super) callers: Arc<CallerTable>,
     pub(super) identity: NodeIdentity,
+    pub(super) copies: Copies,
 }
 
 impl Default for KeysPort {
@@ -99,9 +101,12 @@ impl KeysPort {
     }
 
     pub(super) async fn run(&self, connections: Connections) {
+        let copies = connections.copies.clone();
+        copies.load().await;
         tokio::join!(
             self.accept(connections.catalog.clone()),
-            self.serve(connections)
+            self.serve(connections),
+            copies.run()
         );
     }
 
@@ -186,11 +191,14 @@ impl Connections {
                 .map_err(|reason| Status::permission_denied(format!("skein: {reason}"))),
         };
         match caller {
-            Ok(Identified {
-                service,
-                mut revoked,
-            }) => {
-                let relay = Arc::new(Relay::new(service, self.identity.clone()));
+            Ok(caller) => {
+                let follower = self.callers.followers.find(&caller);
+                let Identified {
+                    service,
+                    mut revoked,
+                } = caller;
+                let (identity, copies) = (self.identity.clone(), self.copies.clone());
+                let relay = Arc::new(Relay::new(service, identity, copies, follower));
                 tokio::select! {
                     biased;
                     true = async { revoked.wait_for(|it| *it).await.is_ok() } => {}

@@ -28,6 +28,7 @@ use super::workload::WorkloadFeed;
 use crate::catalog::Catalog;
 use crate::certificates::{CertificateKeeper, Hold};
 use crate::instances::{LocalInstances, Workload};
+use crate::keys::followers::Listing;
 use crate::keys::url::SERVICE_PATH;
 use crate::permission::{self, LocalUser};
 use crate::settings::{LocalSettings, Member, Subscription};
@@ -65,6 +66,8 @@ struct Grant {
     service: ResourceName,
     user: LocalUser,
     pid: u32,
+    /// Names a holder whose pid is hidden.
+    nonce: u32,
     hold: Hold,
     /// Each connection that has the identity holds a receiver.
     revoked: watch::Sender<bool>,
@@ -76,6 +79,10 @@ impl Grant {
             service: self.service.clone(),
             revoked: self.revoked.subscribe(),
         }
+    }
+
+    fn member(&self) -> Member {
+        Member::new(&self.open, self.pid, self.nonce, std::time::Instant::now())
     }
 
     /// Waits for the certificate.
@@ -193,6 +200,7 @@ impl Session {
             service,
             user,
             pid,
+            nonce: rand::random(),
             revoked: watch::Sender::new(false),
         }
     }
@@ -203,6 +211,7 @@ impl Session {
         let mut membership = None;
         let work = async {
             grant.usable(&peer).await?;
+            let _listing = self.list_follower(grant);
             let stopping = || Refusal::new(RefusalKind::Unavailable, "the node is shutting down");
             let proxy = self.proxy_port(&peer).await.ok_or_else(stopping)?;
             self.announce_keys(grant, &peer).await;
@@ -255,6 +264,7 @@ impl Session {
         let lookups = driver.lookups();
         let work = async {
             grant.usable(&peer).await?;
+            let _listing = self.list_follower(grant);
             let calls = self
                 .catalog
                 .proxy
@@ -295,9 +305,7 @@ impl Session {
             hold,
             ..
         } = grant;
-        let member = open
-            .takes_settings
-            .then(|| Member::new(open, grant.pid, rand::random(), std::time::Instant::now()))?;
+        let member = open.takes_settings.then(|| grant.member())?;
         Some(SettingsFeed::start(&self.settings, service, member, hold, peer).await)
     }
 
@@ -358,6 +366,12 @@ impl Session {
         } else {
             peer.send(NodeMessage::Drained).await;
         }
+    }
+
+    fn list_follower(&self, grant: &Grant) -> Listing {
+        self.callers
+            .followers
+            .add(grant.identity(), grant.member().id)
     }
 
     /// Reports where the service's keys are, if it has any, once the node holds that address.

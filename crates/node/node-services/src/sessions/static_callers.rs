@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::callers::CallerTable;
+use crate::keys::followers::{Followers, Listing};
 
 /// How soon a change to the machine's users is noticed.
 const USER_LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
@@ -28,6 +29,7 @@ pub(super) struct StaticCallers {
 struct Grant {
     service: ResourceName,
     revoked: watch::Sender<bool>,
+    _listing: Listing,
 }
 
 impl Drop for Grant {
@@ -60,8 +62,9 @@ impl StaticCallers {
                 }
                 all == std::slice::from_ref(&grant.service)
             });
+            let followers = &self.callers.followers;
             let identities = (services.into_iter())
-                .map(|(uid, services)| (uid, identity(uid, &services, &mut grants)));
+                .map(|(uid, services)| (uid, identity(uid, &services, &mut grants, followers)));
             self.callers.set_statics(identities.collect());
             tokio::select! {
                 Ok(()) = self.active.changed() => {}
@@ -113,6 +116,7 @@ fn identity(
     uid: u32,
     services: &[ResourceName],
     grants: &mut BTreeMap<u32, Grant>,
+    followers: &Followers,
 ) -> Result<Identified, String> {
     let [service] = services else {
         let names: Vec<_> = services.iter().map(ToString::to_string).collect();
@@ -122,14 +126,19 @@ fn identity(
             names.join(", ")
         ));
     };
-    let grant = grants.entry(uid).or_insert_with(|| Grant {
+    let identified = |revoked: &watch::Sender<bool>| Identified {
         service: service.clone(),
-        revoked: watch::Sender::new(false),
+        revoked: revoked.subscribe(),
+    };
+    let grant = grants.entry(uid).or_insert_with(|| {
+        let revoked = watch::Sender::new(false);
+        Grant {
+            service: service.clone(),
+            _listing: followers.add(identified(&revoked), format!("uid {uid}")),
+            revoked,
+        }
     });
-    Ok(Identified {
-        service: service.clone(),
-        revoked: grant.revoked.subscribe(),
-    })
+    Ok(identified(&grant.revoked))
 }
 
 #[cfg(test)]
@@ -153,9 +162,9 @@ mod tests {
         assert_eq!(Vec::from_iter(services.keys().copied()), [1000, 1001]);
 
         let mut grants = BTreeMap::new();
-        let shared = identity(1001, &services[&1001], &mut grants);
+        let shared = identity(1001, &services[&1001], &mut grants, &Followers::default());
         assert!(shared.is_err_and(|reason| reason.contains("(a, b)")));
-        let sole = identity(1000, &services[&1000], &mut grants).unwrap();
+        let sole = identity(1000, &services[&1000], &mut grants, &Followers::default()).unwrap();
         assert_eq!(sole.service.to_string(), "db");
         assert!(!*sole.revoked.borrow());
         grants.clear();

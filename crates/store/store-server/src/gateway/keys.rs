@@ -9,6 +9,7 @@ mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod read;
+mod relayed;
 mod request;
 mod tag;
 mod write;
@@ -27,6 +28,7 @@ use tonic::body::Body;
 pub use self::browser::check_browser;
 pub use self::error::key_error;
 pub(crate) use self::read::KeyReader;
+pub use self::relayed::{KeyRead, KeyTarget};
 use self::request::{Action, KeyRequest};
 pub use self::request::{KEYS_PATH, KeyQuery, is_key_path};
 use crate::auth::authorizer::Login;

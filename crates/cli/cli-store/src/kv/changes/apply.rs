@@ -14,6 +14,7 @@ use key_document::{Conversion, Encoding};
 use store_api::keyspb::{HistoryRequest, Selection};
 use store_client::Client;
 
+use super::delivery::WaitFlag;
 use super::input::{Input, Target};
 use super::interaction::{blocking, invalid};
 use super::message::MessageFlag;
@@ -44,6 +45,8 @@ pub struct Apply {
     if_revision: Option<i64>,
     #[command(flatten)]
     message: MessageFlag,
+    #[command(flatten)]
+    wait: WaitFlag,
 }
 
 /// Compare a directory or a map of keys with the store
@@ -99,7 +102,15 @@ impl MeshCommand for Apply {
             false => Mode::Write,
         };
         plan.message = self.message.text;
-        plan.execute(mode, session, output).await
+        match plan.execute(mode, session, output).await {
+            // A closed output must not hide a follower that lacks the change.
+            Err(error) if error.kind != ErrorKind::OutputClosed => Err(error),
+            shown => self
+                .wait
+                .run(self.source.prefix.as_bytes(), session, output)
+                .await
+                .and(shown),
+        }
     }
 }
 

@@ -22,7 +22,7 @@ use crate::limits::{JSON_OFFLOAD_BYTES, KEY_DOCUMENT_BYTES_MAX};
 use crate::request::offload;
 use crate::request::response::command_error;
 
-const JSON: &str = "application/json";
+pub(super) const JSON: &str = "application/json";
 
 /// What a request reads.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -32,7 +32,9 @@ use crate::request::response::auth_error;
 use crate::watch::batch::WatchFilter;
 use crate::watch::hub::WatchHub;
 
-const STALE: &str = "skein-stale";
+pub(super) const STALE: &str = "skein-stale";
+/// With it, a node orders the responses of different servers.
+pub(super) const REVISION: &str = "skein-revision";
 /// Corruption blocks a read as it blocks this method.
 const RANGE_PATH: &str = "/etcdserverpb.KV/Range";
 
@@ -208,12 +210,7 @@ impl KeyReader {
 fn respond(current: Current, is_known: bool, is_stale: bool) -> Response<Body> {
     let rendering = current.rendering;
     let tag = rendering.tag.clone();
-    let mut response = match rendering.content_type {
-        _ if is_known => {
-            let mut response = Response::new(Body::empty());
-            *response.status_mut() = StatusCode::NOT_MODIFIED;
-            response
-        }
+    let response = (!is_known).then(|| match rendering.content_type {
         None => key_error(&refuse(Refusal::Missing)),
         Some(content_type) => {
             let body = SharedBody(rendering);
@@ -223,7 +220,25 @@ fn respond(current: Current, is_known: bool, is_stale: bool) -> Response<Body> {
             };
             full_response(StatusCode::OK, content_type, body)
         }
-    };
+    });
+    let mut response = tagged(response, tag, is_stale);
+    response
+        .headers_mut()
+        .insert(REVISION, current.revision.into());
+    response
+}
+
+/// Completes `response`, or else a 304.
+pub(super) fn tagged(
+    response: Option<Response<Body>>,
+    tag: HeaderValue,
+    is_stale: bool,
+) -> Response<Body> {
+    let mut response = response.unwrap_or_else(|| {
+        let mut response = Response::new(Body::empty());
+        *response.status_mut() = StatusCode::NOT_MODIFIED;
+        response
+    });
     let headers = response.headers_mut();
     headers.insert(header::ETAG, tag);
     if is_stale {

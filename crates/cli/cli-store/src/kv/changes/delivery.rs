@@ -1,0 +1,288 @@
+//! `skein kv apply --wait`: waits until the instances that follow a prefix over HTTP hold its keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use cli_base::client::options::duration;
+use cli_base::client::session::Session;
+use cli_base::client::views::{ViewQuery, short_name};
+use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
+use cli_base::output::Output;
+use mesh_report::view::{Instances, KeysRow, KeysState, ViewName};
+use store_api::etcdserverpb::RangeRequest;
+
+use crate::kv::listing::next_page;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, clap::Args)]
+pub(super) struct WaitFlag {
+    /// Wait up to DURATION until every instance that follows the prefix over HTTP has its keys
+    /// [default: 30s]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "30s",
+        value_parser = duration,
+        conflicts_with = "dry_run"
+    )]
+    wait: Option<Duration>,
+}
+
+/// What the views have shown so far. Instances are named with their Service.
+#[derive(Default)]
+struct Progress {
+    /// They have had the change, even if the keys have changed again since.
+    done: BTreeSet<String>,
+    /// The followers that lack it, with their rows.
+    behind: BTreeMap<String, KeysRow>,
+    /// What else the last view has left open.
+    awaited: Vec<String>,
+    /// What cannot be waited for.
+    warnings: Vec<String>,
+}
+
+impl WaitFlag {
+    /// Call it after the write. It also waits if nothing was written, so that it can be repeated.
+    pub(super) async fn run(
+        &self,
+        prefix: &[u8],
+        session: &Session,
+        output: &mut Output<'_>,
+    ) -> Result<(), CommandError> {
+        let Some(limit) = self.wait else {
+            return Ok(());
+        };
+        let (start, mut progress) = (Instant::now(), Progress::default());
+        let revision = revision(prefix, session)
+            .await
+            .map_err(|it| unchecked(&it.message))?;
+        let query = ViewQuery::new(ViewName::Instances)
+            .with("settings", Some(true))
+            .with("limit", Some(u32::MAX));
+        loop {
+            match query.send::<Instances>(session).await {
+                Ok(view) => progress.observe(&view, prefix, revision),
+                Err(error) if error.kind == ErrorKind::Unreachable => {
+                    progress.awaited = vec![error.message];
+                }
+                Err(error) => return Err(unchecked(&error.message)),
+            }
+            let is_done = progress.behind.is_empty() && progress.awaited.is_empty();
+            if is_done || start.elapsed() >= limit {
+                return progress.finish(is_done, output);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// A revision of the store that includes the write.
+async fn revision(prefix: &[u8], session: &Session) -> Result<i64, CommandError> {
+    let mut request = RangeRequest {
+        key: Bytes::from([prefix, b"\0"].concat()),
+        count_only: true,
+        ..Default::default()
+    };
+    let page = Box::pin(next_page(session.store(), &mut request)).await?;
+    Ok(page.header.map_or(0, |it| it.revision))
+}
+
+fn unchecked(cause: &str) -> CommandError {
+    let message = format!("the keys are written, but their instances cannot be checked: {cause}");
+    CommandError::new(ErrorKind::NotApplied, message)
+}
+
+impl Progress {
+    fn observe(&mut self, view: &Instances, prefix: &[u8], revision: i64) {
+        let (server, missing) = (&view.origin.reported_by, &view.origin.missing);
+        (self.awaited, self.warnings) = (Vec::new(), Vec::new());
+        if view.keys_revision.is_none_or(|it| it < revision) {
+            return self.awaited.push(match view.keys_revision {
+                Some(_) => format!("the server {server} has not applied revision {revision}"),
+                None => format!("the server {server} reports no keys of instances, as in 0.6"),
+            });
+        }
+        let overlaps = |key: &String| {
+            key.as_bytes().starts_with(prefix)
+                || (key.ends_with('/') && prefix.starts_with(key.as_bytes()))
+        };
+        let (earlier, mut is_used) = (std::mem::take(&mut self.behind), false);
+        for service in &view.services {
+            let Some(keys) = &service.keys else { continue };
+            let is_home = overlaps(&keys.prefix);
+            is_used |= is_home;
+            for row in &keys.instances {
+                let name = format!("{}: {}", short_name(&service.name), row.name());
+                // A node that has just restarted has not seen the next read yet.
+                let is_known_follower = row.keys.is_empty() && earlier.contains_key(&name);
+                let is_affected = row.keys.iter().any(overlaps) || (row.keys.is_empty() && is_home);
+                if self.done.contains(&name) || !(is_affected || is_known_follower) {
+                    continue;
+                }
+                if row.state == KeysState::Current {
+                    self.done.insert(name);
+                } else if row.follows || is_known_follower {
+                    self.behind.insert(name, row.clone());
+                } else {
+                    self.warnings.push(describe(&name, row));
+                }
+            }
+        }
+        let is_unseen = |(_, row): &(String, KeysRow)| missing.iter().any(|it| it.node == row.node);
+        self.behind.extend(earlier.into_iter().filter(is_unseen));
+        for node in missing.iter().filter(|_| is_used) {
+            let line = format!(
+                "the instances on {} are unknown: it {}",
+                node.node, node.reason
+            );
+            // Gossip still sees such a node, so its instances may be running.
+            if node.reason.starts_with("did not respond") {
+                self.awaited.push(line);
+            } else {
+                self.warnings.push(line);
+            }
+        }
+        if view.omitted > 0 {
+            self.warnings.push(format!(
+                "{} services are unknown: there are too many",
+                view.omitted
+            ));
+        }
+    }
+
+    fn finish(self, is_done: bool, output: &mut Output<'_>) -> Result<(), CommandError> {
+        for warning in &self.warnings {
+            output.note(&format!("warning: {warning}"));
+        }
+        let (done, all) = (self.done.len(), self.done.len() + self.behind.len());
+        if is_done {
+            output.note(&match done {
+                0 => "no instance is known to follow these keys over HTTP".to_owned(),
+                1 => "1 instance has the keys".to_owned(),
+                _ => format!("{done} instances have the keys"),
+            });
+            return Ok(());
+        }
+        let message = format!(
+            "the keys are written, but the wait timed out when {done} of {all} known instances had \
+             them; see `skein services SERVICE`"
+        );
+        let mut error = CommandError::new(ErrorKind::NotApplied, message);
+        let behind = self.behind.iter().map(|(name, row)| describe(name, row));
+        error
+            .diagnostics
+            .extend(behind.chain(self.awaited).map(DiagnosticLine::from_text));
+        Err(error)
+    }
+}
+
+fn describe(name: &str, row: &KeysRow) -> String {
+    let state = match row.state {
+        KeysState::Behind => "does not have the keys",
+        KeysState::Current | KeysState::Unknown => "is unknown",
+    };
+    let reason = row.reason.iter().map(|it| format!(": {it}"));
+    let error = row.last_error.iter();
+    let error = error.map(|it| format!(" (last error: {} {})", it.status, it.message));
+    format!("{name} {state}{}", String::from_iter(reason.chain(error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use mesh_report::view::{MissingNode, ServiceInstances, ServiceKeys};
+
+    use super::*;
+
+    fn follower(key: &str, state: KeysState) -> KeysRow {
+        KeysRow {
+            node: "n1".into(),
+            id: "pid 1".into(),
+            state,
+            follows: true,
+            keys: vec![key.into()],
+            ..KeysRow::default()
+        }
+    }
+
+    fn view(rows: &[KeysRow]) -> Instances {
+        let keys = ServiceKeys {
+            prefix: "shop/".into(),
+            instances: rows.to_vec(),
+        };
+        Instances {
+            keys_revision: Some(5),
+            services: vec![ServiceInstances {
+                name: "default/shop".into(),
+                keys: Some(keys),
+                ..ServiceInstances::default()
+            }],
+            ..Instances::default()
+        }
+    }
+
+    fn is_done(views: &[Instances], prefix: &str) -> bool {
+        let mut progress = Progress::default();
+        for view in views {
+            progress.observe(view, prefix.as_bytes(), 5);
+        }
+        progress.behind.is_empty() && progress.awaited.is_empty()
+    }
+
+    #[test]
+    fn only_followers_of_overlapping_keys_are_awaited() {
+        for (followed, prefix, is_awaited) in [
+            ("shop/", "shop/", true),
+            ("shop/", "shop/db/", true),
+            ("shop/workers", "shop/", true),
+            ("shared/", "shared/", true),
+            ("shop/db", "shop/db/", false),
+            ("shop/flags/", "shop/db/", false),
+            ("shop/", "shopping/", false),
+        ] {
+            let views = [view(&[follower(followed, KeysState::Behind)])];
+            assert_eq!(is_done(&views, prefix), !is_awaited, "{followed} {prefix}");
+        }
+    }
+
+    #[test]
+    fn only_evidence_or_an_exit_ends_the_wait_for_a_follower() {
+        let [behind, current] =
+            [KeysState::Behind, KeysState::Current].map(|it| view(&[follower("shop/", it)]));
+        let mut node_down = view(&[]);
+        node_down.origin.missing.push(MissingNode {
+            node: "n1".into(),
+            reason: "is down".into(),
+        });
+        let restarted = view(&[KeysRow {
+            follows: false,
+            keys: Vec::new(),
+            ..follower("", KeysState::Unknown)
+        }]);
+        let [lagging, old] = [Some(4), None].map(|keys_revision| Instances {
+            keys_revision,
+            ..current.clone()
+        });
+        for (next, expected) in [
+            (&current, true),
+            (&view(&[]), true),
+            (&node_down, false),
+            (&restarted, false),
+            (&lagging, false),
+            (&old, false),
+        ] {
+            assert_eq!(
+                is_done(&[behind.clone(), next.clone()], "shop/"),
+                expected,
+                "{next:?}"
+            );
+        }
+        assert!(
+            is_done(&[current, behind], "shop/"),
+            "the keys have changed again"
+        );
+    }
+}
