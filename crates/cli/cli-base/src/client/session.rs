@@ -119,7 +119,8 @@ fn run_boxed(
 fn with_service_remedy(mut error: CommandError) -> CommandError {
     if let Ok(prefix) = std::env::var("SKEIN_KEYS_PREFIX") {
         let remedy = format!(
-            "use a key or lock below {prefix}, or ask an admin to grant this service access"
+            "use a key below {prefix}, which a Service's `keys.prefix` lets it write or lock only with \
+             `access: readwrite`, or ask an admin to grant this service access"
         );
         error.message = error.message.replace(PERMISSION_REMEDY, &remedy);
     }

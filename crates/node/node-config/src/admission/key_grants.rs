@@ -62,3 +62,23 @@ fn declared(config: &ConfigSet, id: &ResourceId) -> Option<KeysHome> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use store_mvcc::{AuthOp, Command, Machine, Proposal};
+
+    use super::*;
+
+    #[test]
+    fn only_a_left_over_prefix_role_delays_a_downgrade() {
+        let mut machine = Machine::new();
+        let mut errors_with = |role: &str| {
+            let name = role.to_owned();
+            let add = Proposal::new(Command::Auth(AuthOp::AddRole { name }));
+            machine.apply(&add).result.unwrap();
+            [Version::FLOOR, SINCE].map(|it| check_downgrade(&machine.image(), it).len())
+        };
+        assert_eq!(errors_with("skein-service/default/shop"), [0, 0]);
+        assert_eq!(errors_with("skein-service-prefix/default/shop"), [1, 0]);
+    }
+}

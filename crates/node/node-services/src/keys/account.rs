@@ -52,61 +52,67 @@ pub(super) async fn submit(
     Ok(())
 }
 
-/// What makes the account match `declared`, which is `None` for `keys: true`. The steps may be
-/// interrupted anywhere: the last one of each change marks it as done.
+/// What makes the account match `declared`, which is `None` for `keys: true`.
+///
+/// Skein grants the service's own keys when `keys: true` begins, and revokes them when a prefix
+/// replaces it. In between they are the administrator's. The steps may be interrupted anywhere, so
+/// the second role exists before that grant is revoked, and the user has it only afterwards.
 pub(super) fn missing_steps(
     auth: &Auth,
     service: &ResourceName,
     declared: Option<&KeysHome>,
 ) -> Vec<AuthOp> {
-    let (name, mirror, mut steps) = (name(service), prefix_role(service), Vec::new());
-    let has_role = |role: &String| auth.user(&name).is_some_and(|it| it.roles.contains(role));
-    let permissions = |role: &str| auth.role(role).into_iter().flat_map(|it| it.permissions());
-    let (is_new, has_mirror) = (!has_role(&name), auth.role(&mirror).is_some());
-    if is_new && auth.role(&name).is_none() {
-        steps.push(AuthOp::AddRole { name: name.clone() });
+    let (user, mirror, mut steps) = (name(service), prefix_role(service), Vec::new());
+    let has_role = |role: &String| auth.user(&user).is_some_and(|it| it.roles.contains(role));
+    let permissions = |role: &str| auth.role(role).map_or(&[][..], |it| it.permissions());
+    let grant = |role: &String, permission: &Permission| AuthOp::GrantPermission {
+        role: role.clone(),
+        permission: permission.clone(),
+    };
+    let revoke = |role: &String, permission: &Permission| AuthOp::RevokePermission {
+        role: role.clone(),
+        range: permission.range.clone(),
+    };
+    let give = |role: &String| AuthOp::GrantRole {
+        user: user.clone(),
+        role: role.clone(),
+    };
+    let own = permission(&KeysHome::own(service));
+    let (is_new, has_mirror) = (!has_role(&user), auth.role(&mirror).is_some());
+    if is_new && auth.role(&user).is_none() {
+        steps.push(AuthOp::AddRole { name: user.clone() });
     }
-    // Skein grants this when `keys: true` begins, and revokes it when a prefix replaces that.
-    let own = || permission(&KeysHome::own(service));
-    if declared.is_none() && (is_new || has_mirror) {
-        let (role, permission) = (name.clone(), own());
-        if permissions(&name).all(|it| it.range != permission.range) {
-            steps.push(AuthOp::GrantPermission { role, permission });
-        }
-    }
-    if declared.is_some() && !has_mirror && permissions(&name).any(|it| *it == own()) {
-        let (role, range) = (name.clone(), own().range);
-        steps.push(AuthOp::RevokePermission { role, range });
-    }
-    if auth.user(&name).is_none() {
-        let name = name.clone();
+    if auth.user(&user).is_none() {
+        let name = user.clone();
         steps.push(AuthOp::AddUser { name, hash: None });
     }
-    if is_new {
-        let (user, role) = (name.clone(), name.clone());
-        steps.push(AuthOp::GrantRole { user, role });
-    }
-    let Some(wanted) = declared.map(permission) else {
+    if let Some(wanted) = declared.map(permission) {
+        if !has_mirror {
+            let name = mirror.clone();
+            steps.push(AuthOp::AddRole { name });
+        }
+        // Granting first lets the calls continue that both prefixes allow.
+        if !permissions(&mirror).contains(&wanted) {
+            steps.push(grant(&mirror, &wanted));
+        }
+        let others = (permissions(&mirror).iter()).filter(|it| it.range != wanted.range);
+        steps.extend(others.map(|it| revoke(&mirror, it)));
+        if !has_role(&mirror) {
+            let has_own = permissions(&user).contains(&own);
+            steps.extend(has_own.then(|| revoke(&user, &own)));
+            steps.push(give(&mirror));
+        }
+    } else {
+        if has_role(&mirror) {
+            let (user, role) = (user.clone(), mirror.clone());
+            steps.push(AuthOp::RevokeRole { user, role });
+        }
+        if (is_new || has_mirror) && permissions(&user).iter().all(|it| it.range != own.range) {
+            steps.push(grant(&user, &own));
+        }
         steps.extend(has_mirror.then_some(AuthOp::DeleteRole { name: mirror }));
-        return steps;
-    };
-    if !has_mirror {
-        let name = mirror.clone();
-        steps.push(AuthOp::AddRole { name });
     }
-    // Granting first lets the calls continue that both prefixes allow.
-    if permissions(&mirror).all(|it| *it != wanted) {
-        let (role, permission) = (mirror.clone(), wanted.clone());
-        steps.push(AuthOp::GrantPermission { role, permission });
-    }
-    for other in permissions(&mirror).filter(|it| it.range != wanted.range) {
-        let (role, range) = (mirror.clone(), other.range.clone());
-        steps.push(AuthOp::RevokePermission { role, range });
-    }
-    if !has_role(&mirror) {
-        let (user, role) = (name, mirror);
-        steps.push(AuthOp::GrantRole { user, role });
-    }
+    steps.extend(is_new.then(|| give(&user)));
     steps
 }
 
@@ -118,5 +124,108 @@ fn permission(home: &KeysHome) -> Permission {
             Access::Read
         },
         range: KeyRange::prefix(home.prefix.clone()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use store_mvcc::{DeleteOp, Machine, PasswordHash, Proposal, TokenKey};
+
+    use super::*;
+
+    const OWN: &str = "/skein/keys/default/shop/";
+    const PREFIXES: [&str; 4] = ["shop/", "shop/db/", "blog/", OWN];
+
+    fn shop() -> ResourceName {
+        ResourceName {
+            namespace: "default".into(),
+            name: "shop".into(),
+        }
+    }
+
+    fn apply(machine: &mut Machine, op: AuthOp) {
+        let proposal = Proposal {
+            caller: Caller::Internal,
+            ..Proposal::new(Command::Auth(op))
+        };
+        machine.apply(&proposal).result.unwrap();
+    }
+
+    fn with_authentication() -> Machine {
+        let (mut machine, root) = (Machine::new(), || "root".to_owned());
+        let (hash, key) = (Some(PasswordHash("-".into())), TokenKey([7; 32]));
+        apply(&mut machine, AuthOp::AddUser { name: root(), hash });
+        let (user, role) = (root(), root());
+        apply(&mut machine, AuthOp::GrantRole { user, role });
+        apply(&mut machine, AuthOp::Enable { key });
+        machine
+    }
+
+    /// Takes at most `limit` steps.
+    fn update(machine: &mut Machine, declared: Option<&KeysHome>, limit: usize) {
+        let steps = missing_steps(machine.image().auth(), &shop(), declared);
+        for op in steps.into_iter().take(limit) {
+            apply(machine, op);
+        }
+    }
+
+    /// Whether the service may read and write the keys of `prefix`.
+    fn access(machine: &Machine, prefix: &'static str) -> [bool; 2] {
+        let (image, caller) = (machine.image(), Caller::certified(&name(&shop())));
+        let range = KeyRange::prefix(prefix);
+        let reads = image.auth().check_read(&caller, &range);
+        let writes = image.check_command(&caller, &Command::Delete(DeleteOp::new(range)));
+        [reads.is_ok(), writes.is_ok()]
+    }
+
+    fn declared() -> impl Strategy<Value = Option<KeysHome>> {
+        let parts = (prop::sample::select(&PREFIXES[..]), any::<bool>());
+        prop::option::of(parts.prop_map(|(prefix, is_writable)| KeysHome {
+            prefix: prefix.to_owned(),
+            is_writable,
+        }))
+    }
+
+    proptest! {
+        #[test]
+        fn the_account_has_exactly_the_last_keys_whatever_was_interrupted(
+            earlier in prop::collection::vec((declared(), 0..8_usize), 0..6),
+            last in declared(),
+        ) {
+            let mut machine = with_authentication();
+            for (declared, limit) in earlier {
+                update(&mut machine, declared.as_ref(), limit);
+            }
+            update(&mut machine, last.as_ref(), usize::MAX);
+            prop_assert!(missing_steps(machine.image().auth(), &shop(), last.as_ref()).is_empty());
+            let home = last.unwrap_or_else(|| KeysHome::own(&shop()));
+            for prefix in PREFIXES {
+                let reads = prefix.starts_with(&home.prefix);
+                let expected = [reads, reads && home.is_writable];
+                prop_assert_eq!(access(&machine, prefix), expected, "{}", prefix);
+            }
+        }
+    }
+
+    #[test]
+    fn an_administrators_grants_outlast_a_prefix() {
+        let mut machine = with_authentication();
+        update(&mut machine, None, usize::MAX);
+        let home = |prefix: &str| KeysHome {
+            prefix: prefix.to_owned(),
+            is_writable: false,
+        };
+        for prefix in [OWN, "shop/"] {
+            let (role, permission) = (name(&shop()), permission(&home(prefix)));
+            apply(&mut machine, AuthOp::GrantPermission { role, permission });
+        }
+        for declared in [Some(home("shop/")), Some(home("blog/")), None] {
+            update(&mut machine, declared.as_ref(), usize::MAX);
+            assert_eq!(
+                [OWN, "shop/"].map(|it| access(&machine, it)),
+                [[true, false]; 2]
+            );
+        }
     }
 }

@@ -140,3 +140,41 @@ fn no_depth_overflows_the_stack_of_the_caller() {
         );
     }
 }
+
+#[test]
+fn json_values_imply_their_format() {
+    assert!(check("values: json", "false").is_ok() && check("values: json", "db1").is_err());
+    assert!(parse("prefix: a/, values: json, format: json").is_ok());
+    let error = parse("prefix: a/, values: json, format: yaml").unwrap_err();
+    assert!(error.contains("implies the format"), "{error}");
+}
+
+#[test]
+fn a_services_prefix_ends_in_a_slash_and_spares_skeins_keys() {
+    let errors = |keys: &str| {
+        let parsed = parse_documents("in", &format!("{{kind: Service, name: a, keys: {keys}}}"));
+        parsed.err().map(|it| texts(&it).join("\n"))
+    };
+    for prefix in [
+        "shop/",
+        "/shop/",
+        "/skein/keys/default/a/",
+        "/skeins/",
+        "ä b/",
+    ] {
+        assert_eq!(errors(&format!("{{prefix: '{prefix}'}}")), None);
+    }
+    for (keys, problem) in [
+        ("{prefix: shop}", "must end in `/`"),
+        ("{prefix: ''}", "must end in `/`"),
+        ("{prefix: /}", "Skein's own keys"),
+        ("{prefix: /skein/}", "Skein's own keys"),
+        ("{prefix: /skein/config/a/}", "Skein's own keys"),
+        ("{prefix: \"a\\tb/\"}", "control character"),
+        ("{prefix: a/, access: all}", "readwrite"),
+        ("{access: read}", "prefix"),
+    ] {
+        let error = errors(keys).unwrap_or_default();
+        assert!(error.contains(problem), "{keys}: {error}");
+    }
+}
