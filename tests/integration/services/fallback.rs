@@ -208,3 +208,40 @@ fn a_restart_takes_the_current_release_and_spares_the_last_healthy_instance() {
     lines.extend(["stopped", "new r2"]);
     worker.wrote(&lines);
 }
+
+#[test]
+fn a_node_that_joined_later_does_not_fall_back_to_the_version_that_a_rollback_undid() {
+    let mut mesh = SecureMesh::for_services(1);
+    mesh.apply(&settings("old"));
+    mesh.apply(&settings("undone"));
+    let agent = mesh.add_agent(&[]);
+    // The command cannot start on this machine in the modes `old` and `typo`.
+    let script = r#"echo "$MODE" >> "$0"; [ $MODE != old -a $MODE != typo ] && exec sleep 999"#;
+    let journal = mesh.dir.path().join("starts");
+    let mut run = mesh.nodes[agent].run(&["jobs", "--follow-settings", "--", "sh", "-c", script]);
+    run.env("SKEIN_PARENT_PID", std::process::id().to_string());
+    let log = fs::File::create(journal.with_extension("log")).unwrap();
+    let run = run.arg(&journal).stderr(log).spawn().unwrap();
+    let worker = Worker { run, journal };
+    let read = |extension| fs::read_to_string(worker.journal.with_extension(extension));
+    let passes_trial = |count| {
+        until("the worker has passed its trial", || {
+            read("log").unwrap().matches("running with").count() >= count
+        });
+    };
+    passes_trial(1);
+
+    mesh.skein(&["config", "rollback", "--yes"]).ok();
+    until("the worker has started again", || {
+        read("").unwrap().lines().count() >= 3
+    });
+    assert!(read("").unwrap().starts_with("undone\nold\nold\n"));
+
+    // Later changes fall back as usual.
+    mesh.try_apply(&settings("fixed"), &[]).ok();
+    passes_trial(2);
+    mesh.try_apply(&settings("typo"), &[]).ok();
+    until("the worker has fallen back", || {
+        read("").unwrap().ends_with("typo\nfixed\n")
+    });
+}

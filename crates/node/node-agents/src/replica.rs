@@ -18,7 +18,9 @@ use proxy_server::{ProxyServer, UsedServices};
 use tokio::sync::watch;
 
 use crate::source::{FeedSource, ReceivedConfig};
-use crate::wire::{self, CANARIES_KEY, EDITION_KEY, MIGRATED_KEY, SAMPLE_MARK, Section};
+use crate::wire::{
+    self, CANARIES_KEY, EDITION_KEY, MIGRATED_KEY, ROLLBACK_KEY, SAMPLE_MARK, Section,
+};
 
 /// How long deletions wait for the config that no longer needs them to become active.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -93,6 +95,7 @@ impl Replica {
                 mesh_id: active.mesh_id,
                 revision: active.revision(),
                 canaries: BTreeSet::new(),
+                last_rollback: ConfigRevision::default(),
                 stamp: None,
                 rewinds: 0,
                 resources,
@@ -204,9 +207,13 @@ impl Replica {
             let decoded = change.entry.map(|it| serde_json::from_slice(&it.value));
             next.canaries = decoded.and_then(Result::ok).unwrap_or_default();
         }
-        let resources = changes
-            .iter()
-            .filter(|it| ![EDITION_KEY, MIGRATED_KEY, CANARIES_KEY].contains(&it.key));
+        if let Some(change) = changes.iter().find(|it| it.key == ROLLBACK_KEY) {
+            let decoded = change.entry.map(|it| serde_json::from_slice(&it.value));
+            next.last_rollback = ConfigRevision(decoded.and_then(Result::ok).unwrap_or(0));
+        }
+        let resources = changes.iter().filter(|it| {
+            ![EDITION_KEY, MIGRATED_KEY, CANARIES_KEY, ROLLBACK_KEY].contains(&it.key)
+        });
         if !changes.is_empty() {
             self.stored.apply(resources.map(KeyChange::stored));
             let is_migrated = self.digests.contains_key(MIGRATED_KEY);

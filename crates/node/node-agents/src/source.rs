@@ -15,6 +15,7 @@ pub struct ReceivedConfig {
     pub revision: ConfigRevision,
     pub resources: ConfigSet,
     pub(crate) canaries: BTreeSet<String>,
+    pub(crate) last_rollback: ConfigRevision,
     pub(crate) stamp: Option<u64>,
     /// How often the servers have sent this agent back to a lower revision.
     pub(crate) rewinds: u64,
@@ -50,6 +51,7 @@ impl ConfigSource for FeedSource {
             revision,
             resources,
             canaries,
+            last_rollback,
             stamp,
             rewinds,
         } = self.configs.borrow_and_update().clone();
@@ -65,6 +67,7 @@ impl ConfigSource for FeedSource {
                 revision,
                 resources,
                 linked: None,
+                last_rollback,
             }),
         }
     }

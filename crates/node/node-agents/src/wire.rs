@@ -44,6 +44,9 @@ pub(crate) fn decode_edition(value: &[u8]) -> Edition {
 /// The key of the entry with a roll-out's canary Services as a JSON array, if it has any.
 pub(crate) const CANARIES_KEY: &str = "/skein/canaries";
 
+/// The key of the entry with the latest version that was a rollback, in decimal, if there is one.
+pub(crate) const ROLLBACK_KEY: &str = "/skein/rollback";
+
 /// The key of a config's [stamp](node_base::state::stamp). An agent reports its own among its
 /// digests, and then gets an entry of 8 big-endian bytes with each position. Skein 0.4 has none.
 pub(crate) const STAMP_KEY: &str = "/skein/stamp";
@@ -90,6 +93,7 @@ impl<'a> Section<'a> {
             (EDITION_KEY, Self::Config),
             (MIGRATED_KEY, Self::Config),
             (CANARIES_KEY, Self::Config),
+            (ROLLBACK_KEY, Self::Config),
             (ENDPOINT_PREFIX, Self::Endpoints),
             (MODULE_PREFIX, Self::Modules),
         ];

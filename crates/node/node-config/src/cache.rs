@@ -38,6 +38,8 @@ pub struct CachedConfig {
     /// The result of the most recently admitted change. It is usually what commits next, and then
     /// need not be parsed or linked again.
     pub expected: Option<Validated>,
+    /// The latest version that was a rollback or a revert; 0 if none is known.
+    pub last_rollback: ConfigRevision,
     /// The active roll-out.
     pub rollout: Option<Current>,
     /// The config that waiting nodes run; set while the roll-out has not reached all nodes.
@@ -73,6 +75,7 @@ impl ConfigCache {
         let mut cached = self.lock();
         (cached.revision, cached.config_revision) = Default::default();
         (cached.rollout, cached.previous) = (None, None);
+        cached.last_rollback = ConfigRevision::default();
     }
 
     fn lock(&self) -> MutexGuard<'_, CachedConfig> {
@@ -103,6 +106,8 @@ impl CachedConfig {
             self.set = migrate(&self.stored, migration::first_edition(image));
             self.link();
             self.previous = None;
+            let rollback = history::last_rollback(image, self.config_revision);
+            self.last_rollback = rollback.unwrap_or(self.last_rollback);
         }
         self.config_revision = image.config_revision();
         self.revision = image.revision();
@@ -142,6 +147,7 @@ impl CachedConfig {
         Self {
             config_revision: staged.previous_revision(),
             revision: image.revision(),
+            last_rollback: self.last_rollback,
             checked: base.next(&set).unwrap_or(base),
             stored,
             set,

@@ -28,5 +28,6 @@ pub use request::{ChangeRequest, Delivery, MESSAGE_BYTES_MAX};
 pub(crate) use retention::Retention;
 pub(crate) use undo::UNDO_BYTES_MAX;
 pub use undo::{Undo, abort, operations, revert};
+pub(crate) use version::last_rollback;
 pub use version::version;
 pub use version::{Origin, Version, count, versions};

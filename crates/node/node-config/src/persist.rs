@@ -59,12 +59,15 @@ pub fn restore(
             revision: saved.revision,
             resources,
             linked: None,
+            last_rollback: ConfigRevision::default(),
         },
         quarantined: None,
     });
     supervisor.resume(saved.mesh_id, config.revision);
     let hold = restrictions.hold(saved.mesh_id, config.revision);
-    let PreparedConfig { compiled, fallback } = config.compile(target, None, quarantined);
+    let PreparedConfig {
+        compiled, fallback, ..
+    } = config.compile(target, None, quarantined);
     ActiveConfig {
         canaries: hold.as_ref().map_or(Canaries::Unknown, |_| Canaries::NONE),
         hold,
@@ -129,6 +132,7 @@ pub fn substitute(
         revision: chosen.revision,
         resources,
         linked: None,
+        last_rollback: ConfigRevision::default(),
     };
     Some(Substitute {
         config,

@@ -45,12 +45,15 @@ pub struct LoadedConfig {
     pub resources: ConfigSet,
     /// The linked form of `resources`, if the source has it. This saves linking them again.
     pub linked: Option<Validated>,
+    /// The latest version that was a rollback or a revert; 0 if none is known.
+    pub last_rollback: ConfigRevision,
 }
 
 /// A config that is ready for the proxy.
 pub struct PreparedConfig {
     pub compiled: Compiled,
     pub fallback: Option<Fallback>,
+    pub last_rollback: ConfigRevision,
 }
 
 impl LoadedConfig {
@@ -66,6 +69,7 @@ impl LoadedConfig {
             revision,
             resources,
             linked,
+            last_rollback,
         } = self;
         let compiled = match (&quarantined, linked) {
             (Some(newer), _) => {
@@ -79,6 +83,10 @@ impl LoadedConfig {
             resources,
             quarantined,
         });
-        PreparedConfig { compiled, fallback }
+        PreparedConfig {
+            compiled,
+            fallback,
+            last_rollback,
+        }
     }
 }

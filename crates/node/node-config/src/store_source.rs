@@ -117,6 +117,7 @@ fn load(cache: &ConfigCache, image: &Image, node: &NodeName) -> LoadedConfig {
         revision: cached.config_revision,
         resources: cached.set,
         linked: is_linked.then_some(cached.checked),
+        last_rollback: cached.last_rollback,
     }
 }
 

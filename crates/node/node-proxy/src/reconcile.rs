@@ -226,6 +226,7 @@ impl Reconciler {
             revision: active.revision(),
             resources: active.resources().clone(),
             linked: None,
+            last_rollback: active.last_rollback,
         };
         let compiled = self.compile(config, Some(quarantined.clone()), active);
         let (mesh_id, canaries) = (active.mesh_id, active.canaries.clone());
@@ -281,6 +282,7 @@ impl Reconciler {
                     PreparedConfig {
                         compiled: it.compiled.clone(),
                         fallback: it.fallback.clone(),
+                        last_rollback: it.last_rollback,
                     },
                     mesh_id,
                     it.is_from_disk,
@@ -353,7 +355,11 @@ impl Reconciler {
         canaries: Canaries,
         stamp: Option<u64>,
     ) {
-        let PreparedConfig { compiled, fallback } = config;
+        let PreparedConfig {
+            compiled,
+            fallback,
+            last_rollback,
+        } = config;
         let previous = self.active.borrow().clone();
         let revision = compiled.config.config_revision;
         for error in &compiled.rejected {
@@ -370,6 +376,7 @@ impl Reconciler {
             mesh_id,
             is_from_disk,
             canaries,
+            last_rollback,
             stamp,
             hold: self.restrictions().hold(mesh_id, revision),
             fallback,

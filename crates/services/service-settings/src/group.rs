@@ -40,6 +40,8 @@ pub struct Group {
     pub config_revision: u64,
     /// The version in that config; empty if the Service has no Settings.
     pub version: String,
+    /// A rollback has restored that version.
+    pub is_rollback: bool,
     /// The values of that version, or why its Secrets cannot be opened.
     pub latest: Option<Result<Arc<Settings>, String>>,
     pub audience: Audience,

@@ -216,6 +216,9 @@ impl Machine {
             offer.rules = self.offer.rules;
         }
         self.prove();
+        if offer.is_rollback {
+            self.history.note_rollback(offer.version());
+        }
         self.history.want(offer.version());
         self.failure.clone_from(&offer.refusal);
         self.offer = offer;

@@ -21,6 +21,7 @@ pub struct Offer {
     /// The digests of its Secret values, if they are known.
     pub secrets: Option<Rc<BTreeSet<SettingBytes>>>,
     pub rules: Rules,
+    pub is_rollback: bool,
     /// Why this machine does not let the command have it.
     pub refusal: Option<String>,
     /// The variables that are not in `env`, because a container cannot get them.

@@ -255,6 +255,7 @@ impl Target {
             },
             files: settings.files.clone().into(),
             secrets: settings.secrets.clone().map(Rc::new),
+            is_rollback: settings.is_rollback,
             rules: Rules {
                 restarts: *on_change == OnChange::Restart,
                 signal: reload_signal(on_change).unwrap_or_default(),

@@ -23,6 +23,7 @@ pub(super) struct Catalog {
     pub(super) sequence: u64,
     pub(super) revision: i64,
     pub(super) config_revision: ConfigRevision,
+    pub(super) last_rollback: ConfigRevision,
     /// As it is stored. Each agent migrates it, so one of 0.6 gets what it can read.
     pub(super) config: ConfigSet,
     /// The values of [`wire::EDITION_KEY`] and [`wire::MIGRATED_KEY`].
@@ -118,6 +119,7 @@ impl Catalog {
         self.terms.agents_get_all_secrets =
             migration::agents_get_all_secrets_in(image, config.config_revision);
         self.config_revision = config.config_revision;
+        self.last_rollback = config.last_rollback;
         self.config = config.stored.clone();
         self.linked = config.checked.clone();
     }

@@ -10,7 +10,7 @@ use proxy_config::{Compiled, Kind, NodeClass, Selection};
 
 use crate::feed::catalog::Catalog;
 use crate::feed::entry::{Entries, Entry, below, changes, set};
-use crate::wire::{CANARIES_KEY, EDITION_KEY, MIGRATED_KEY, Section};
+use crate::wire::{CANARIES_KEY, EDITION_KEY, MIGRATED_KEY, ROLLBACK_KEY, Section};
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -73,6 +73,11 @@ impl View {
                 let entry = value.map(|value| Entry::plain(value, 0));
                 set(&mut self.entries, &key.into(), entry);
             }
+        }
+        if self.catalog.last_rollback != before.catalog.last_rollback {
+            let number = Some(self.catalog.last_rollback.0).filter(|it| *it > 0);
+            let entry = number.map(|it| Entry::plain(it.to_string().into(), 0));
+            set(&mut self.entries, &ROLLBACK_KEY.into(), entry);
         }
         let staged = self
             .catalog

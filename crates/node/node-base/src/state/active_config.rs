@@ -25,6 +25,8 @@ pub struct ActiveConfig {
     /// Set if `compiled` has closed what a quarantined version protects.
     pub fallback: Option<Fallback>,
     pub canaries: Canaries,
+    /// The latest version that was a rollback or a revert; 0 if none is known.
+    pub last_rollback: ConfigRevision,
     /// The result of opening each listener.
     pub listeners: Vec<ListenerStatus>,
     /// Those of the first listeners of this process that have never been open.
@@ -81,6 +83,7 @@ impl ActiveConfig {
             hold: None,
             fallback: None,
             canaries: Canaries::Unknown,
+            last_rollback: ConfigRevision::default(),
             listeners: Vec::new(),
             never_opened: BTreeSet::new(),
         }

@@ -133,6 +133,13 @@ pub fn version(image: &Image, number: ConfigRevision) -> Option<Version> {
     Version::parse(image.get(&config_history::note_key(number))?)
 }
 
+/// The latest kept version after `known` that restored an earlier config.
+pub(crate) fn last_rollback(image: &Image, known: ConfigRevision) -> Option<ConfigRevision> {
+    let mut newer = versions(image).rev().take_while(|it| it.number > known);
+    let found = newer.find(|it| matches!(it.origin, Origin::Rollback | Origin::Revert));
+    found.map(|it| it.number)
+}
+
 /// The number of kept versions.
 pub fn count(image: &Image) -> usize {
     image.live(&config_history::notes()).count()

@@ -144,6 +144,7 @@ fn update(revision: u64, yaml: &str) -> ConfigUpdate {
             revision,
             resources,
             linked: None,
+            last_rollback: ConfigRevision::default(),
         }),
     }
 }

@@ -12,6 +12,7 @@ use control_api::service::restart_instance::Phase;
 use control_api::service::{CoordinateRequest, CoordinateResponse};
 use mesh_report::event::{Event, EventKind};
 use mesh_report::view::Severity;
+use model::ConfigRevision;
 use node_base::blocking;
 use node_base::options::NodeOptions;
 use node_base::state::active_config::ActiveConfig;
@@ -70,6 +71,7 @@ impl LocalSettings {
         for (service, record) in saved.records.clone() {
             let group = groups.entry(service).or_default();
             (group.user, group.history) = (record.user, record.history);
+            group.config_revision = active.borrow().revision().0;
         }
         Self(Arc::new(Shared {
             node: Candidate {
@@ -188,6 +190,7 @@ impl LocalSettings {
         let group = groups.entry(service.clone()).or_insert_with(|| {
             let mut group = Group::default();
             group.user = user_of(&self.0.active.borrow(), service);
+            group.config_revision = self.0.active.borrow().revision().0;
             group.history = self.0.seen.lock().get(service).cloned().unwrap_or_default();
             group
         });
@@ -207,6 +210,7 @@ impl LocalSettings {
     pub async fn run(self) {
         let mut active = self.0.active.clone();
         active.mark_changed();
+        let mut noted = ConfigRevision::default();
         loop {
             self.groups().retain(|service, group| {
                 self.refresh(service, group);
@@ -215,21 +219,26 @@ impl LocalSettings {
             });
             self.0.changed.notify_one();
             tokio::select! {
-                Ok(()) = active.changed() => self.note_versions(),
+                Ok(()) = active.changed() => noted = self.note_versions(noted),
                 () = sleep(REFRESH_INTERVAL) => {}
             }
         }
     }
 
-    fn note_versions(&self) {
-        let config = Arc::clone(&self.0.active.borrow().compiled.config);
+    /// Follows the changes after revision `noted`, and returns the active revision.
+    fn note_versions(&self, noted: ConfigRevision) -> ConfigRevision {
+        let active = Arc::clone(&self.0.active.borrow());
+        let config = &active.compiled.config;
         let mut seen = self.0.seen.lock();
         seen.retain(|service, _| config.settings.get(service).is_some());
         for settings in config.settings.values() {
-            seen.entry(settings.service.clone())
-                .or_default()
-                .want(Some(&settings.version));
+            let history = seen.entry(settings.service.clone()).or_default();
+            if active.last_rollback > noted {
+                history.note_rollback(Some(&settings.version));
+            }
+            history.want(Some(&settings.version));
         }
+        active.revision()
     }
 
     /// Keeps the histories on disk. Never returns.
@@ -321,6 +330,13 @@ impl LocalSettings {
         }
         let source = active.compiled.config.settings.get(service);
         let version = source.map_or("", |it| &*it.version);
+        if group.version != version {
+            // If the node has skipped revisions, any rollback among them may be the cause.
+            group.is_rollback = active.last_rollback.0 > group.config_revision;
+            if group.is_rollback {
+                group.history.note_rollback(source.map(|it| &*it.version));
+            }
+        }
         if group.version != version || !matches!(group.latest, Some(Ok(_))) {
             let latest = source.map(|it| open(it, &self.0.keys)).transpose();
             if let Some(error) = latest
@@ -338,7 +354,11 @@ impl LocalSettings {
                     ),
                 );
             }
-            group.set_latest(version, latest.map(|it| Arc::new(it.unwrap_or_default())));
+            let latest = latest.map(|it| Settings {
+                is_rollback: group.is_rollback,
+                ..it.unwrap_or_default()
+            });
+            group.set_latest(version, latest.map(Arc::new));
         }
         group.config_revision = active.revision().0;
         group.audience = self.audience(&active, service);

@@ -37,6 +37,7 @@ pub(super) fn open(source: &config::Settings, keys: &DataKeys) -> Result<Setting
         min_healthy_time: source.min_healthy_time,
         secrets: Some(secrets),
         is_final: !source.falls_back,
+        is_rollback: false,
     })
 }
 

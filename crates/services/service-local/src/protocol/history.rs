@@ -36,7 +36,10 @@ pub struct Proof {
 pub struct History<T> {
     /// The versions that were wanted and not withdrawn, oldest first. The last is wanted now.
     seen: Vec<Option<String>>,
-    /// Some of those, in the same order.
+    /// What the last change has withdrawn from them.
+    #[serde(default)]
+    undone: Vec<Option<String>>,
+    /// Some of those that were seen, in the same order.
     worked: Vec<(Proof, T)>,
     /// Why a command has left the wanted version for an earlier one.
     pub failure: Option<String>,
@@ -65,8 +68,11 @@ impl<T> History<T> {
             self.seen.retain(Option::is_some);
         }
         match self.position(version) {
-            Some(index) => self.seen.truncate(index + 1),
-            None => self.seen.push(version.map(str::to_owned)),
+            Some(index) => self.undone = self.seen.split_off(index + 1),
+            None => {
+                self.undone.clear();
+                self.seen.push(version.map(str::to_owned));
+            }
         }
         self.worked.retain(|it| self.seen.contains(&it.0.version));
         let unused = self
@@ -75,6 +81,16 @@ impl<T> History<T> {
             .position(|it| self.evidence(it.as_deref()).is_none());
         if let Some(index) = unused.filter(|_| self.seen.len() > SEEN_MAX) {
             self.seen.remove(index);
+        }
+    }
+
+    /// Call it before [`Self::want`] if a rollback has restored `version`. One that this machine has
+    /// not seen may be older than all others, so it withdraws them, unless it undoes a rollback.
+    pub fn note_rollback(&mut self, version: Option<&str>) {
+        if self.is_withdrawn(version) && self.undone.iter().all(|it| it.as_deref() != version) {
+            let undone = std::mem::take(&mut self.seen);
+            self.want(version);
+            self.undone = undone;
         }
     }
 
@@ -143,6 +159,7 @@ impl<T> History<T> {
             .filter_map(|it| Some((it.0.clone(), convert(&it.1)?)));
         History {
             seen: self.seen.clone(),
+            undone: self.undone.clone(),
             worked: worked.collect(),
             failure: self.failure.clone(),
             is_stopped: self.is_stopped,

@@ -33,6 +33,9 @@ pub struct Settings {
     /// A command that has been healthy with it never falls back.
     #[serde(default)]
     pub is_final: bool,
+    /// A rollback has restored it.
+    #[serde(default)]
+    pub is_rollback: bool,
 }
 
 /// A value, which may be secret. It travels in base64.

@@ -37,6 +37,7 @@ fn offer(number: u8) -> Offer {
         refusal: (number >= REFUSED).then(String::new),
         undelivered: Vec::new(),
         secrets: None,
+        is_rollback: false,
         rules: Rules {
             restarts: number < 6,
             signal: (number / 6 == 1).then_some(Signal::SIGHUP),
@@ -354,4 +355,30 @@ fn new_settings_do_not_bring_a_failed_release_back() {
     machine.permit(Some("2"));
     assert_eq!(machine.poll(now, |_| true), Some(Action::Restart));
     assert_eq!(machine.start(now), Release::Previous);
+}
+
+#[test]
+fn a_rollback_withdraws_all_versions_if_it_restores_an_unknown_one() {
+    // A negative number is a rollback to that version.
+    for (changes, fall_back) in [
+        (&[2][..], Some("3")),
+        (&[-2], None),
+        (&[-2, 1], Some("2")),
+        (&[1, 2, -1], Some("3")),
+        (&[1, -3, -1], Some("3")),
+        (&[-2, -3], Some("2")),
+        (&[1, -3, 2, -1], None),
+    ] {
+        let (subject, now) = (Subject::default(), Instant::now());
+        let mut machine = Machine::new(subject, offer(3), History::default(), None, now);
+        for change in changes.iter().copied() {
+            machine.loaded = Loaded::of(&machine.offer);
+            machine.offer(Offer {
+                is_rollback: change < 0,
+                ..offer(i8::unsigned_abs(change))
+            });
+        }
+        let before = machine.history.before(machine.offer.version());
+        assert_eq!(before.and_then(Offer::version), fall_back, "{changes:?}");
+    }
 }
