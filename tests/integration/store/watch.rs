@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use rustix::process::Signal;
 use store_api::etcdserverpb::CompactionRequest;
 use store_client::{Client, ClientOptions};
 
@@ -46,6 +47,44 @@ fn initial_values_and_changes_reach_a_command_once_and_in_order() {
     mesh.wait_formed();
     mesh.skein(&["del", "a/new"]).ok();
     assert_eq!([slow.next(), overtaken.next()], ["delete a/new "; 2]);
+}
+
+#[test]
+fn a_quiet_watch_outlasts_a_compaction_and_exits_only_if_it_may_have_missed_an_event() {
+    real_timeouts();
+    let mut mesh = Mesh::start(1);
+    let revision = put(&mesh, "quiet", "1");
+    let mut command = command();
+    command.env("SKEIN_ENDPOINTS", mesh.endpoints());
+    command.args([
+        "watch",
+        "quiet",
+        "--timeout=60s",
+        "--rev",
+        &revision.to_string(),
+    ]);
+    let mut watch = Lines::spawn(&mut command);
+    assert_eq!(watch.next(), "put\tquiet\t1");
+    let restart = |mesh: &mut Mesh| {
+        mesh.nodes[0].kill();
+        mesh.nodes[0].start();
+        mesh.wait_formed();
+    };
+
+    put(&mesh, "busy", "1");
+    compact(&mesh, put(&mesh, "busy", "2"));
+    // Nothing shows when the notification has been sent, but it precedes this round trip.
+    put(&mesh, "busy", "3");
+    restart(&mut mesh);
+    put(&mesh, "quiet", "2");
+    assert_eq!(watch.next(), "put\tquiet\t2");
+
+    watch.signal(Signal::STOP);
+    restart(&mut mesh);
+    mesh.skein(&["del", "quiet"]).ok();
+    compact(&mesh, put(&mesh, "busy", "4"));
+    watch.signal(Signal::CONT);
+    assert!(!watch.ended().success());
 }
 
 fn a_key_may_follow_the_separator(mesh: &Mesh) {

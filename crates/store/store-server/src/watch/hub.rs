@@ -41,6 +41,8 @@ pub struct WatchHub {
     offload_permits: Semaphore,
     /// Every event up to this revision is in the mailboxes of the registered watchers.
     published: watch::Sender<i64>,
+    /// The compact revision of the last image that was dispatched.
+    compacted: watch::Sender<i64>,
     /// The next [`Serial`].
     serials: AtomicU64,
     /// Every watcher holds a clone, so the reference count gives their number.
@@ -88,6 +90,7 @@ impl WatchHub {
             departed: Mutex::default(),
             offload_permits: Semaphore::new(OFFLOADED_READS_MAX),
             published,
+            compacted: watch::Sender::new(0),
             serials,
             live_watchers: Arc::default(),
             status,
@@ -139,6 +142,8 @@ impl WatchHub {
                 woken_streams: self.dispatch(&image, epoch).await,
             };
             self.publish_auth_version(auth_version_of(&image));
+            let compacted = image.compact_revision();
+            (self.compacted).send_if_modified(|it| std::mem::replace(it, compacted) != compacted);
             if let Some(pause) = pacing.pause_after(dispatched) {
                 sleep_until(started + pause).await;
             }
@@ -178,6 +183,11 @@ impl WatchHub {
     /// Subscribes to the published revision.
     pub(crate) fn published(&self) -> watch::Receiver<i64> {
         self.published.subscribe()
+    }
+
+    /// Subscribes to the compact revision.
+    pub(crate) fn compacted(&self) -> watch::Receiver<i64> {
+        self.compacted.subscribe()
     }
 
     /// Becomes true when delivery has stopped.

@@ -54,9 +54,10 @@ pub(crate) struct Session {
     /// A progress request is pending until this revision is published.
     progress_requested: Option<i64>,
     progress_timer: Option<Interval>,
-    /// The timer fired, so some watchers may be due a progress notification.
+    /// The timer fired or the history was compacted, so some watchers may be due a progress notification.
     progress_due: bool,
     published: watch::Receiver<i64>,
+    compacted: watch::Receiver<i64>,
     signals: WhenWoken<Result<(), Status>>,
     /// Changes when the hub is reset, which closes this stream.
     epochs: watch::Receiver<u64>,
@@ -94,6 +95,7 @@ impl Session {
             progress_timer: None,
             progress_due: false,
             published: context.hub.published(),
+            compacted: context.hub.compacted(),
             epochs: context.hub.epochs(),
             context,
         }
@@ -144,6 +146,7 @@ impl Session {
 
     async fn wait(&mut self) -> Result<(), Status> {
         let accepts_requests = self.accepts_requests();
+        let notifies = self.progress_timer.is_some();
         let timer = async {
             match &mut self.progress_timer {
                 Some(clock) => {
@@ -158,6 +161,7 @@ impl Session {
             () = self.mailbox.arrived() => {}
             Some(signal) = self.signals.next() => signal?,
             _ = self.published.changed(), if self.progress_requested.is_some() => {}
+            Ok(()) = self.compacted.changed(), if notifies => self.progress_due = true,
             () = timer => {
                 self.watchers.values_mut().for_each(Watcher::tick);
                 self.progress_due = true;

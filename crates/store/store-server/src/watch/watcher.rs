@@ -28,6 +28,8 @@ pub(crate) struct Watcher {
     pub(crate) serial: Serial,
     pub(crate) filter: WatchFilter,
     pub(crate) next: i64,
+    /// Its client would resume from this revision, or a later one. Only responses advance it.
+    pub(crate) resumes_at: i64,
     pub(crate) delivery: Delivery,
     pub(crate) progress: Progress,
     /// Counts this watcher in the hub.
@@ -99,6 +101,10 @@ impl Watcher {
             deletes: !without(FilterType::Nodelete),
             prev_kv: request.prev_kv,
         };
+        let next = match request.start_revision {
+            0 => newest + 1,
+            start => start,
+        };
         Ok(Self {
             _counted: counted,
             _memory: HeldMemory::charge(
@@ -106,11 +112,8 @@ impl Watcher {
             ),
             serial,
             filter,
-            next: if request.start_revision == 0 {
-                newest + 1
-            } else {
-                request.start_revision
-            },
+            next,
+            resumes_at: next,
             delivery: if request.fragment {
                 Delivery::Fragments
             } else {
@@ -191,8 +194,19 @@ impl Watcher {
     /// Records that a batch was sent.
     pub(crate) fn sent(&mut self, batch: &Batch) {
         self.next = self.next.max(batch.last + 1);
+        // The header's revision can be later, but clients resume after the last event.
+        self.resumes_at = self.resumes_at.max(batch.first);
         if self.progress != Progress::Disabled {
             self.progress = Progress::Active;
+        }
+    }
+
+    /// Whether it needs a progress notification, with the history compacted up to `compacted`.
+    pub(crate) fn is_due(&self, compacted: i64) -> bool {
+        match self.progress {
+            Progress::Disabled => false,
+            Progress::Active | Progress::Idle => self.resumes_at < compacted,
+            Progress::Due => true,
         }
     }
 

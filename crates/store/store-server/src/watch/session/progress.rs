@@ -1,4 +1,5 @@
-//! Progress notifications: on request, and periodically for idle watchers.
+//! Progress notifications: on request, periodically for idle watchers, and after a compaction for
+//! those that could no longer resume.
 
 use store_api::etcdserverpb::WatchResponse;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -27,6 +28,7 @@ impl Session {
         if self.progress_requested.is_none() && !self.progress_due {
             return false;
         }
+        let compacted = *self.compacted.borrow();
         let published = *self.published.borrow_and_update();
         // Events up to the published revision must be sent before a notification covers them.
         if !self.mailbox.is_empty() {
@@ -53,8 +55,8 @@ impl Session {
         }
         if std::mem::take(&mut self.progress_due) {
             for (watch_id, watcher) in &mut self.watchers {
-                if watcher.progress == Progress::Due && watcher.next - 1 <= published {
-                    watcher.progress = Progress::Idle;
+                if watcher.is_due(compacted) && watcher.next - 1 <= published {
+                    (watcher.progress, watcher.resumes_at) = (Progress::Idle, published + 1);
                     self.ready.push_back(notice(*watch_id));
                 }
             }

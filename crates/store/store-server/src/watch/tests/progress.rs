@@ -62,3 +62,25 @@ async fn periodic_notifications_skip_a_watcher_until_it_has_reached_its_start() 
     fixture.published().await;
     assert_progress(&client.next().await, 0, 2);
 }
+
+#[tokio::test]
+async fn a_compaction_that_passes_a_quiet_watcher_is_followed_by_a_notification() {
+    let mut fixture = Fixture::new();
+    let mut client = fixture.client();
+    let notified = WatchCreateRequest {
+        progress_notify: true,
+        ..key("quiet")
+    };
+    client.create(key("other")).await;
+    let watch_id = client.create(notified).await.watch_id;
+    let event = fixture.put("quiet", "v");
+    let [.., earlier, last] = [(); 4].map(|()| fixture.put("a", "v"));
+    fixture.published().await;
+    fixture.apply(Command::Compact { revision: earlier });
+    assert_eq!(revisions(&client.events(1).await), [event]);
+    assert_progress(&client.next().await, watch_id, last);
+
+    // The client can still resume after this one.
+    fixture.apply(Command::Compact { revision: last });
+    assert!(client.is_quiet().await);
+}
