@@ -42,6 +42,12 @@ fn refuse_then_move(mesh: &mut Mesh, mut copy: Node) {
     // With the built-in CA, this client verifies the host.
     assert!(original.overview().is_some());
 
+    // The copy learns this from the others, so they have had its probes.
+    copy.wait_logged("reverted or cloned");
+    // No event marks the absence of a report, so allow for two rounds of probes.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    assert!(!original.has_logged(&["reverted"]));
+
     mesh.nodes[1].stop();
     until("the copy takes over", || is_recorded(mesh, &copy));
 }

@@ -113,7 +113,7 @@ impl PeerService {
     ) -> Result<Response<pb::VoteReply>, Status> {
         self.links.identity.check(request.metadata())?;
         let reversion = &self.links.reversion;
-        reversion.receive(request.metadata());
+        reversion.receive_call(request.metadata(), &self.links.evidence);
         let message = request.into_inner();
         let own = self.raft.metrics().borrow_watched().vote;
         let request = wire::vote_request_from_pb(&message, own)?;
@@ -326,7 +326,7 @@ impl RaftCalls for PeerService {
         self.links.identity.check(request.metadata())?;
         let evidence = &self.links.evidence;
         evidence.receive(request.metadata(), Instant::now());
-        let caller = self.links.reversion.receive(request.metadata());
+        let caller = (self.links.reversion).receive_call(request.metadata(), evidence);
         match request.into_inner().verdict {
             Some(Verdict::Agreed(digest)) => {
                 if let Some(digest) = digest_from_pb(Some(digest)) {

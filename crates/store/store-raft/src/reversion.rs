@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use self::memory::{Memory, Note};
+use crate::health::evidence::Evidence;
 use crate::status::RaftStatus;
 use crate::types::LogId;
 
@@ -49,6 +50,8 @@ pub(crate) struct ReversionMonitor {
     /// Locked while the file is written.
     saved: Mutex<Sightings>,
     must_save: Notify,
+    /// A caller has claimed a start that only a probe can confirm.
+    pub(crate) must_probe: Notify,
     /// Set once a leader's log contradicts this member's committed entries.
     pub(crate) divergence: watch::Sender<bool>,
     /// There are files from an earlier divergence.
@@ -85,6 +88,7 @@ impl ReversionMonitor {
             saved: Mutex::new(memory.sightings.clone()),
             memory: Mutex::new(memory),
             must_save: Notify::new(),
+            must_probe: Notify::new(),
             divergence: watch::Sender::default(),
             has_kept_files,
             diverged_at: last_divergence(data),
@@ -102,18 +106,42 @@ impl ReversionMonitor {
         metadata.insert_bin(NOTE_KEY, MetadataValue::from_bytes(&note));
     }
 
-    /// Takes the note from a call or response, and returns its sender.
-    pub(crate) fn receive(&self, metadata: &MetadataMap) -> Option<NodeId> {
-        let note = Note::decode(metadata.get_bin(NOTE_KEY)?.to_bytes().ok()?).ok()?;
+    /// Takes the note from a call, and returns its sender.
+    ///
+    /// A copy of a member calls under the same id. If its start were remembered, the original would
+    /// take itself for reverted. So while the member's address responds to probes, only their
+    /// responses introduce a start.
+    pub(crate) fn receive_call(
+        &self,
+        metadata: &MetadataMap,
+        evidence: &Evidence,
+    ) -> Option<NodeId> {
+        let mut note = read_note(metadata)?;
+        let peer = NodeId(note.sender);
+        let is_failing = (evidence.peers.borrow().get(&peer)).is_some_and(|it| it.is_failing);
+        if !is_failing && self.memory.lock().remove_new_start(&mut note) {
+            self.must_probe.notify_waiters();
+        }
+        self.receive(&note);
+        Some(peer)
+    }
+
+    /// Takes the note from a response.
+    pub(crate) fn receive_response(&self, metadata: &MetadataMap) {
+        if let Some(note) = read_note(metadata) {
+            self.receive(&note);
+        }
+    }
+
+    fn receive(&self, note: &Note) {
         let (mut memory, peer) = (self.memory.lock(), NodeId(note.sender));
         let was_reverted = memory.was_reverted;
-        if memory.receive(&note, Instant::now()) {
+        if memory.receive(note, Instant::now()) {
             self.must_save.notify_one();
         }
         if memory.was_reverted && !was_reverted {
             tracing::error!(%peer, "{REVERTED}; it takes no part in elections until it has caught up");
         }
-        Some(peer)
     }
 
     /// Records this member's progress. `last` is the end of its log.
@@ -201,6 +229,10 @@ impl ReversionMonitor {
         // Fails only when the runtime shuts down.
         let _ = host::spawn_disk_io(save).await;
     }
+}
+
+fn read_note(metadata: &MetadataMap) -> Option<Note> {
+    Note::decode(metadata.get_bin(NOTE_KEY)?.to_bytes().ok()?).ok()
 }
 
 /// A diverged member rejoins under a new id, so only its directory `diverged-TIME` shows the loss.

@@ -165,7 +165,7 @@ impl Peer {
                 true => client.pre_vote(request).await?,
                 false => client.vote(request).await?,
             };
-            reversion.receive(response.metadata());
+            reversion.receive_response(response.metadata());
             Ok(response)
         };
         let reply = self.call(timeout, call).await?;

@@ -1,7 +1,7 @@
 //! Persists a server's peer address, so that a copy of its data directory can find the original.
 //!
-//! A copy must find out before it gossips or opens its store. Otherwise the members take it for a
-//! restart, and then report the original as reverted.
+//! A copy should find out before it gossips or opens its store. Otherwise it keeps running, and takes
+//! over once the original stops.
 
 use std::time::Duration;
 

@@ -127,6 +127,16 @@ impl Memory {
         }
     }
 
+    /// Removes a start from `note` that is not known yet, and returns whether it had one.
+    pub(super) fn remove_new_start(&self, note: &mut Note) -> bool {
+        let mut known = self.sightings.peers.get(&note.sender).into_iter().flatten();
+        let is_new = note.start != 0 && known.all(|it| it.start != note.start);
+        if is_new {
+            note.start = 0;
+        }
+        is_new
+    }
+
     /// Returns whether the sightings must be saved at once.
     pub(super) fn receive(&mut self, note: &Note, now: Instant) -> bool {
         let end = note.last.as_ref().map(wire::log_id_from_pb);

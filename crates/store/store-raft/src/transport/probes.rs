@@ -80,6 +80,7 @@ async fn keep_probing(links: &Links, mesh: MeshId, member: &Member) {
     let (mut own, metadata) = (evidence.own.subscribe(), PeerMetadata::new(mesh, id));
     loop {
         own.mark_unchanged();
+        let new_start = links.reversion.must_probe.notified();
         let started = Instant::now();
         let responded = probe(links, &metadata, member).await.is_ok();
         links.probed(id, responded.then(|| started.elapsed()));
@@ -87,7 +88,11 @@ async fn keep_probing(links: &Links, mesh: MeshId, member: &Member) {
             evidence.update(id, |peer| peer.is_failing = true);
         }
         sleep(PAUSE_MIN).await;
-        let _ = timeout(PROBE_INTERVAL - PAUSE_MIN, own.changed()).await;
+        tokio::select! {
+            biased;
+            _ = timeout(PROBE_INTERVAL - PAUSE_MIN, own.changed()) => {}
+            () = new_start => {}
+        }
     }
 }
 
@@ -113,7 +118,7 @@ async fn probe(links: &Links, metadata: &PeerMetadata, member: &Member) -> CallR
     };
     let headers = links.call(member.id, links.timings.call(), call).await?;
     let now = Instant::now();
-    links.reversion.receive(&headers);
+    links.reversion.receive_response(&headers);
     evidence.receive(&headers, now);
     evidence.update(member.id, |peer| {
         (peer.reached_at, peer.is_failing) = (Some(now), false);
