@@ -35,7 +35,7 @@ pub use identity::{CommonName, peer};
 pub use memory::backlog::{TrackedResponseBody, tracked};
 pub use memory::budget::RESERVED_BYTES_MIN;
 pub use memory::budget::held::HeldMemory;
-pub use memory::budget::reservation::{Reservation, reserve, reserve_or_refuse};
+pub use memory::budget::reservation::{Refusable, Reservation, reserve, reserve_or_refuse};
 pub use memory::budget::tenant::handle_as_tenant;
 pub use methods::{buffer_request, peek_request, replace_request, unary};
 pub use metrics::{CallMetrics, MethodInfo};

@@ -21,7 +21,7 @@ use crate::framing::{PREFIX_BYTES, append_message, boxed, read_framed_message, s
 use crate::gzip::{decompressed, decompressed_body};
 use crate::headers::{GRPC, OK};
 use crate::memory::backlog::tracked;
-use crate::memory::budget::reservation::{Reservation, reserve};
+use crate::memory::budget::reservation::{Refusable, Reservation, reserve, reserve_or_refuse};
 use crate::observer::{Observer, observer};
 use crate::service::{Answering, Call, MessageLimits};
 use crate::timeout::client_timeout;
@@ -66,7 +66,11 @@ where
                 observer.response(response.get_ref());
             }
             let length = sendable_length(response.get_ref(), limits.answer)?;
-            let reservation = reserve(PREFIX_BYTES + length).await;
+            let (bytes, refusable) = (PREFIX_BYTES + length, response.extensions().get().copied());
+            let reservation = match refusable {
+                Some(Refusable(mark)) => reserve_or_refuse(bytes).await.map_err(mark)?,
+                None => reserve(bytes).await,
+            };
             Ok(encode_response(response, length, reservation))
         });
         let result = match deadline {

@@ -30,7 +30,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
 use self::limits::MemoryLimits;
-use self::share::Shares;
+use self::share::{Share, Shares};
 use crate::clients::{ClientConnection, ClientKey};
 use crate::greedy::{self, Resource};
 
@@ -67,7 +67,9 @@ enum Owner {
 struct ConnectionState {
     id: u64,
     owner: Owner,
-    capacity: Arc<Semaphore>,
+    share: Arc<Share>,
+    /// The client's share for large responses, once this connection has used it.
+    client_share: Mutex<Weak<Share>>,
     port: Arc<PortBudget>,
     /// Bytes of responses that are unread, or waiting for the port's capacity.
     claimed: AtomicUsize,
@@ -109,6 +111,7 @@ pub(crate) struct PortBudget {
 #[derive(Debug, Default)]
 struct Registry {
     last_sweep: Option<Instant>,
+    sweeps: u64,
     /// A response has waited for the port's capacity since the last sweep.
     is_contended: bool,
     /// The clients that have waited for their own share since the last sweep.
@@ -156,7 +159,7 @@ impl PortBudget {
             tokio::select! {
                 biased;
                 permit = &mut acquiring => return permit.ok(),
-                () = sleep(SWEEP_INTERVAL) => self.sweep(true),
+                () = sleep(SWEEP_INTERVAL) => { self.sweep(true); }
             }
         }
     }
@@ -175,8 +178,8 @@ impl PortBudget {
     }
 
     /// Evicts clients that have been stalled for several sweeps and hold memory that others need.
-    /// Runs at most about once per interval, however many tasks call it.
-    fn sweep(&self, is_contended: bool) {
+    /// Runs at most about once per interval, however many tasks call it. Returns the number of sweeps.
+    fn sweep(&self, is_contended: bool) -> u64 {
         let mut registry = self.registry();
         registry.is_contended |= is_contended;
         let now = Instant::now();
@@ -184,9 +187,11 @@ impl PortBudget {
             .last_sweep
             .is_some_and(|last| now - last < SWEEP_INTERVAL * 9 / 10)
         {
-            return;
+            return registry.sweeps;
         }
         registry.last_sweep = Some(now);
+        registry.sweeps += 1;
+        let sweeps = registry.sweeps;
         let is_contended = std::mem::take(&mut registry.is_contended);
         let full_shares = std::mem::take(&mut registry.full_shares);
         drop(registry);
@@ -208,6 +213,7 @@ impl PortBudget {
                 excess = excess.saturating_sub(backlog);
             }
         }
+        sweeps
     }
 
     /// The connections that are not evicted. Dropping a connection's last handle takes the registry
@@ -267,7 +273,7 @@ impl ConnectionState {
         while self.claimed.load(Ordering::Relaxed) > self.port.capacity.available_permits() {
             tokio::select! {
                 () = self.freed.notified() => {}
-                () = sleep(SWEEP_INTERVAL) => self.port.sweep(true),
+                () = sleep(SWEEP_INTERVAL) => { self.port.sweep(true); }
             }
         }
     }
@@ -293,10 +299,17 @@ impl ConnectionState {
         self.stalled_sweeps.fetch_add(1, Ordering::Relaxed) + 1 >= STALLED_SWEEPS_MAX
     }
 
-    fn evict(&self) {
+    fn record_greedy(&self) {
         match &self.owner {
             Owner::Client(client) => client.record_greedy(Resource::Memory),
             Owner::Tenant(name) => greedy::record(Resource::Memory, Some(name), None),
+        }
+    }
+
+    fn evict(&self) {
+        self.record_greedy();
+        if let Some(share) = self.client_share.lock().upgrade() {
+            share.record_move();
         }
         self.is_evicted.store(true, Ordering::Relaxed);
         self.eviction.notify_waiters();
@@ -336,7 +349,8 @@ impl ConnectionBudget {
         let state = Arc::new(ConnectionState {
             id: registry.last_id,
             owner,
-            capacity: Arc::new(Semaphore::new(port.limits.connection_unread as usize)),
+            share: Share::new(port.limits.connection_unread as usize),
+            client_share: Mutex::default(),
             port: Arc::clone(port),
             claimed: AtomicUsize::default(),
             freed: Notify::new(),
@@ -373,6 +387,12 @@ impl ConnectionBudget {
     /// Records bytes that the client read, or sent of an incomplete request.
     pub(crate) fn record_progress(&self, bytes: usize) {
         self.0.progress.fetch_add(bytes as u64, Ordering::Relaxed);
+        if self.0.unread.load(Ordering::Relaxed) > 0 {
+            self.0.share.record_read(bytes);
+            if let Some(share) = self.0.client_share.lock().upgrade() {
+                share.record_read(bytes);
+            }
+        }
     }
 
     /// Adds to the backlog, and evicts clients if the port is over a limit.

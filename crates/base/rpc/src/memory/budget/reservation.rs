@@ -11,6 +11,11 @@ use super::held::HeldMemory;
 use super::share::{SharePermit, WhenStuck};
 use super::{CONNECTION, ConnectionBudget, RESERVED_BYTES_MIN};
 
+/// In the extensions of a unary response, marks a call that has changed nothing. It then gets the
+/// error of [`reserve_or_refuse`], passed through this function, instead of waiting for a slow reader.
+#[derive(Debug, Clone, Copy)]
+pub struct Refusable(pub fn(Status) -> Status);
+
 /// Waits for capacity for a response of `bytes`. Returns `None` if it needs no reservation.
 pub async fn reserve(bytes: usize) -> Option<Reservation> {
     let connection = connection_for(bytes)?;
@@ -20,7 +25,8 @@ pub async fn reserve(bytes: usize) -> Option<Reservation> {
 /// Like [`reserve`], for a request that has changed nothing.
 ///
 /// # Errors
-/// `ResourceExhausted` if the client's share is full of responses that it is slow to read.
+/// `ResourceExhausted` if the share of the client or its connection is full of responses that it is
+/// slow to read.
 pub async fn reserve_or_refuse(bytes: usize) -> Result<Option<Reservation>, Status> {
     let Some(connection) = connection_for(bytes) else {
         return Ok(None);
@@ -51,18 +57,23 @@ async fn acquire(
     let port = Arc::clone(&connection.0.port);
     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
     let bytes = bytes.min(port.limits.connection_unread);
-    let connection_permit = Arc::clone(&connection.0.capacity).acquire_many_owned(bytes);
-    let connection_permit = connection_permit.await.ok()?;
-    let _share = match connection.client() {
-        Some(client) => Some(port.acquire_share(client, bytes, when_stuck).await?),
+    let state = &connection.0;
+    let _own_share = state.acquire_own_share(bytes, when_stuck).await?;
+    let _client_share = match state.client() {
+        Some(client) => Some(
+            state
+                .acquire_client_share(client, bytes, when_stuck)
+                .await?,
+        ),
         None => None,
     };
     connection.0.wait_for_fair_share().await;
     let claim = Claim::new(bytes, connection);
-    let port_permit = port.acquire(bytes).await?;
+    let _port = port.acquire(bytes).await?;
     Some(Reservation(Arc::new(Permits {
-        _permits: [connection_permit, port_permit],
-        _share,
+        _own_share,
+        _port,
+        _client_share,
         claim,
     })))
 }
@@ -75,8 +86,9 @@ pub struct Reservation(pub(super) Arc<Permits>);
 
 #[derive(Debug)]
 pub(super) struct Permits {
-    _permits: [OwnedSemaphorePermit; 2],
-    _share: Option<SharePermit>,
+    _own_share: SharePermit,
+    _port: OwnedSemaphorePermit,
+    _client_share: Option<SharePermit>,
     pub(super) claim: Claim,
 }
 

@@ -322,6 +322,34 @@ async fn a_long_queue_that_moves_is_neither_refused_nor_named() {
     assert!(!is_named("busy"));
 }
 
+#[tokio::test(start_paused = true)]
+async fn concurrent_reads_are_refused_only_if_they_are_read_slowly() {
+    const BYTES: usize = 16 << 20;
+    // No response finishes within 16 s at either pace, and neither pace counts as stalled.
+    for (per_second, expected) in [(1 << 20, true), (128 << 10, false)] {
+        for connections in [1, 9] {
+            let port = Arc::new(PortBudget::new(1 << 30));
+            let connections =
+                Vec::from_iter((0..connections).map(|_| connection_of(&port, "paced")));
+            let read = async |connection: &ConnectionBudget| {
+                let reserving = CONNECTION.scope(connection.clone(), reserve_or_refuse(BYTES));
+                let Ok(reservation) = reserving.await else {
+                    return false;
+                };
+                let _unread = reservation.unwrap().attach(b"unread");
+                for _ in 0..BYTES / per_second {
+                    sleep(SWEEP_INTERVAL).await;
+                    connection.record_progress(per_second);
+                }
+                true
+            };
+            let reads = connections.iter().cycle().take(9).map(read);
+            let served = futures_util::future::join_all(reads).await;
+            assert_eq!(served.iter().all(|it| *it), expected, "{served:?}");
+        }
+    }
+}
+
 #[test]
 fn many_small_connections_of_one_client_are_evicted_before_a_larger_one() {
     let port = Arc::new(PortBudget::new(1 << 30));
