@@ -59,6 +59,8 @@ pub(crate) struct Endpoint {
     pub(super) ewma: Cell<Ewma>,
     /// When its machine was last seen not to respond. Earlier requests do not measure its latency.
     pub(super) last_stalled: Cell<Option<Instant>>,
+    /// A filter's call has timed out on it, and no dial is known to have reached it since.
+    pub(super) is_doubted: Cell<bool>,
     /// Since when it has been eligible, if it is.
     pub(super) eligible_since: Cell<Option<Instant>>,
     /// Oldest first.
@@ -305,6 +307,7 @@ impl Endpoint {
             attempts: OnceCell::new(),
             ewma: Cell::new(ewma),
             last_stalled: Cell::new(None),
+            is_doubted: Cell::new(false),
             eligible_since: Cell::new(None),
             idle: RefCell::new(Vec::new()),
             sweep_trigger: SweepTrigger::default(),

@@ -228,6 +228,22 @@ impl Upstream {
         self.reach(endpoint).is_some_and(Reach::is_suspect)
     }
 
+    /// Has the endpoint dialled after a call has timed out, unless a recent dial has reached it. A
+    /// short timeout ends a call long before its connection shows any silence.
+    pub(crate) fn doubt(&self, endpoint: usize) {
+        if let Some(address) = self.remote_address(endpoint) {
+            self.reachability().confirm(address);
+            self.endpoints[endpoint].is_doubted.set(true);
+        }
+    }
+
+    /// Whether the endpoint has yet to respond to a dial after [`Self::doubt`].
+    pub(crate) fn is_doubted(&self, endpoint: usize) -> bool {
+        let is_doubted = &self.endpoints[endpoint].is_doubted;
+        is_doubted.update(|it| it && self.is_suspect(endpoint));
+        is_doubted.get()
+    }
+
     pub(super) fn reach(&self, endpoint: usize) -> Option<Reach> {
         self.reachability().reach(self.remote_address(endpoint)?)
     }

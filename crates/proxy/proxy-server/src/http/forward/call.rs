@@ -34,6 +34,8 @@ use crate::stats::counters::GaugeGuard;
 
 /// Maximum number of attempts. Only a request that found no working connection gets another.
 const ATTEMPTS_MAX: usize = 3;
+/// The most endpoints that one pick skips.
+const AVOIDED_MAX: usize = 8;
 /// A longer timeout is shortened to this, so that the deadline cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 const OVERFLOW: &str = "the cluster is at its limit of connections or requests";
@@ -125,7 +127,13 @@ impl Call<'_> {
             attempts += 1;
             let (error, can_retry) = match self.attempt(endpoint, may_reuse, timer).await {
                 Ok(response) => return Ok(response),
-                Err(AttemptError::Final(error)) => (error, false),
+                Err(AttemptError::Final(error)) => {
+                    // It may have been processed, so only later calls move to another endpoint.
+                    if matches!(error, Error::Timeout) {
+                        upstream.doubt(endpoint);
+                    }
+                    (error, false)
+                }
                 Err(AttemptError::Stale(error)) => {
                     may_reuse = false;
                     (error, true)
@@ -141,10 +149,26 @@ impl Call<'_> {
         }
     }
 
-    fn pick(&self, avoid: &[usize]) -> Option<usize> {
+    /// Picks an endpoint whose machine may have fallen silent only if it finds no other.
+    fn pick(&self, failed: &[usize]) -> Option<usize> {
         let worker = self.worker.upgrade()?;
-        let (rng, context) = (&mut worker.rng(), PickContext { key: None, avoid });
-        self.upstream.pick(rng, EndpointGroups::ALL, context)
+        let draw = |avoid: &[usize]| {
+            let (rng, context) = (&mut worker.rng(), PickContext { key: None, avoid });
+            self.upstream.pick(rng, EndpointGroups::ALL, context)
+        };
+        let first = draw(failed)?;
+        let mut avoid: SmallVec<usize, AVOIDED_MAX> = failed.into();
+        let mut picked = first;
+        while self.upstream.is_doubted(picked) {
+            avoid.push(picked);
+            match draw(&avoid) {
+                Some(other) if !avoid.contains(&other) && avoid.len() < AVOIDED_MAX => {
+                    picked = other
+                }
+                _ => return Some(first),
+            }
+        }
+        Some(picked)
     }
 
     async fn attempt(

@@ -4,8 +4,9 @@ use std::future::pending;
 use std::net::SocketAddr;
 
 use proxy_server::ProxyOptions;
+use socket2::SockRef;
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::TcpSocket;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::Instant;
 
 use super::config;
@@ -88,6 +89,75 @@ async fn a_call_moves_on_from_an_endpoint_that_refuses_connections() {
     let line = alone.log_line(reply.header("x-request-id")).await;
     let cause = format!("cannot connect to {refusing}");
     assert!(line.to_string().contains(&cause), "{line}");
+}
+
+/// Like [`gateway`], with a timeout that ends a call long before the kernel notices any silence.
+async fn impatient_gateway(endpoints: [SocketAddr; 2]) -> Gateway {
+    let endpoints = endpoints.map(|it| it.to_string());
+    let config = config(
+        "cluster: authz, timeout: 300ms, status_on_error: 503",
+        &format!("endpoints: {endpoints:?}, balance: round_robin"),
+    );
+    let options = ProxyOptions {
+        workers: 1,
+        ..ProxyOptions::default()
+    };
+    Gateway::start_with(options, Server::ok().await, &config).await
+}
+
+#[tokio::test]
+async fn only_one_call_fails_on_a_silent_endpoint_and_none_is_sent_twice() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let working = Backend::with_body("").await;
+    let endpoints = [listener.local_addr().unwrap(), working.address];
+    let gateway = impatient_gateway(endpoints).await;
+    let serve_one = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        read_request(&mut stream, &mut Vec::new(), 0).await.unwrap();
+        stream.write_all(&ok("")).await.unwrap();
+        stream
+    };
+    let two_calls = async { [get(&gateway).await, get(&gateway).await] };
+    let (stream, statuses) = tokio::join!(serve_one, two_calls);
+    assert_eq!(statuses, [200; 2]);
+    // With this minimum TTL, the kernel drops every packet.
+    for socket in [SockRef::from(&listener), SockRef::from(&stream)] {
+        socket.set_min_ttl_v4(255).unwrap();
+    }
+
+    let (mut served, mut failed) = (0, 0);
+    while gateway.proxy.server.reachability().unreachable().is_empty() && failed < 4 {
+        match get(&gateway).await {
+            200 => served += 1,
+            _ => failed += 1,
+        }
+    }
+    assert_eq!(failed, 1);
+    assert_eq!(working.seen().len(), 1 + served);
+}
+
+#[tokio::test]
+async fn an_endpoint_that_was_only_slow_keeps_getting_calls() {
+    let slow_once = Backend::raw(async |mut stream, number| {
+        let buffer = &mut Vec::new();
+        while read_request(&mut stream, buffer, number).await.is_some() {
+            if number > 0 {
+                stream.write_all(&ok("")).await.unwrap();
+            }
+        }
+    });
+    let (slow_once, other) = (slow_once.await, Backend::with_body("").await);
+    let gateway = impatient_gateway([slow_once.address, other.address]).await;
+    while get(&gateway).await == 200 {}
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let before = other.seen().len();
+        assert_eq!(get(&gateway).await, 200);
+        if other.seen().len() == before {
+            break;
+        }
+        assert!(Instant::now() < deadline, "the endpoint is avoided");
+    }
 }
 
 #[tokio::test]
