@@ -22,7 +22,11 @@ from portal import Portal
 HERE = Path(__file__).parent
 SITE = HERE.resolve() / "apps/site"
 STORE_NAME = "store.internal"
+QUOTA_MIB = 32
+# The users of the applications in greedy.py.
+FILLER, LOCKED_OUT = "reports", "legacy"
 SERVER_FLAGS = (
+    f"--quota={QUOTA_MIB}MiB",
     f"--tls-san={STORE_NAME}",
     "--audit-log=audit.jsonl",
     "--snapshot-dir=snapshots",
@@ -102,6 +106,8 @@ class Deployment:
             self.start_instances(place)
         self._add_user("shop", "/shop/")
         self._add_user("blog", "/skein/config/blog/")
+        for user in (FILLER, LOCKED_OUT):
+            self._add_user(user, f"/{user}/")
         self._register_archive()
         laptop.write("site-root.pem", until("the internal root exists", lambda: laptop.skein("cert", "root")))
         dashboard = laptop.start("ui", "skein", "ui", "--no-open", "--timeout=60s", "-o", "json")

@@ -33,7 +33,7 @@ class Judge:
         self.deployment = deployment
         self.problems: list[str] = []
         self._step = ""
-        self._accepts_error_rates = False
+        self._accepts_error_rates = self._accepts_full_store = False
         self._findings: list[tuple[str, str]] = []
         self._outages: list[Outage] = []
         self._requests_judged: Counter[str] = Counter()
@@ -44,7 +44,7 @@ class Judge:
         """Judges everything since the previous step, once the deployment has recovered from the block."""
         print(f"-- {name}", flush=True)
         self._step, self._findings, started = name, [], time.monotonic()
-        self._accepts_error_rates = False
+        self._accepts_error_rates = self._accepts_full_store = False
         try:
             yield
             self.deployment.wait_for_instances()
@@ -65,6 +65,10 @@ class Judge:
     def accept_error_rates(self) -> None:
         """Lets this step end before its errors have left the dashboard's rates, which takes up to 15 s."""
         self._accepts_error_rates = True
+
+    def accept_full_store(self) -> None:
+        """Excuses this step's orders if the store refuses them for lack of space."""
+        self._accepts_full_store = True
 
     def begin_outage(self, place: str) -> None:
         self._outages.append(Outage(place, time.monotonic()))
@@ -137,6 +141,8 @@ class Judge:
                 if not request.error:
                     succeeded += 1
                 elif "wrong result" not in request.error and any(it.excuses(client, request) for it in self._outages):
+                    excused += 1
+                elif self._accepts_full_store and client.kind == "etcd3" and "space exceeded" in request.error:
                     excused += 1
                 else:
                     failed += 1

@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator
 
 from clients import AGENT
-from deployment import STORE_NAME, Deployment
+from deployment import LOCKED_OUT, STORE_NAME, Deployment
 from harness.checks import check, check_equal, until
 
 # The clients send requests there that must be refused, and the dashboard is right to point that out.
@@ -17,6 +17,8 @@ REFUSING = re.compile(
 OF_EARLIER_STEPS = {"leader-changes", "store-calls-failing", "rollout-reverted"}
 # These are true of a busy test machine.
 OF_THE_MACHINE = {"slow-fsync", "slow-link", "workers-saturated"}
+# This is reported for a minute after the step in which that client has tried to log in.
+WRONG_PASSWORD = re.compile(rf".*logins keep failing[^:]*: user `{LOCKED_OUT}` \([^)]*\)")
 CLIENT_ERRORS = re.compile(r"\d+ % of the requests end in a client error")
 
 
@@ -43,14 +45,15 @@ def doctor(deployment: Deployment) -> Iterator[str]:
     for finding in report["findings"]:
         # Syncs that are only a little slow get advice, which has no code.
         is_expected = finding["code"] in OF_EARLIER_STEPS | OF_THE_MACHINE or finding["check"] == "fsync"
-        if finding["outcome"] != "ok" and not is_expected:
+        if finding["outcome"] != "ok" and not is_expected and not WRONG_PASSWORD.fullmatch(finding["message"]):
             yield f"{finding['node'] or finding['check']} {finding['message']}"
 
 
 def dashboard(deployment: Deployment) -> Iterator[str]:
     overview = deployment.dashboard("overview")
     for problem in overview["problems"]:
-        if problem["code"] not in OF_EARLIER_STEPS | OF_THE_MACHINE:
+        is_expected = problem["code"] in OF_EARLIER_STEPS | OF_THE_MACHINE
+        if not is_expected and not WRONG_PASSWORD.fullmatch(problem["message"]):
             yield problem["message"]
     for box in deployment.dashboard("graph?show=problems")["nodes"]:
         if box["reason"] and not (REFUSING.fullmatch(box["id"]) and CLIENT_ERRORS.fullmatch(box["reason"])):

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 import access
+import greedy
 import key_history
 import keys
 import portal
@@ -36,7 +37,7 @@ def one_round(spared: Collection[str] = ()) -> dict[str, Step]:
         "rotate-ca": rotate_ca,
         "roll-out": roll_out,
         "settings": change_settings,
-        **({} if spared else {"restore": restore}),
+        **({} if spared else {"greedy-clients": greedy_clients, "restore": restore}),
     }
 
 
@@ -183,6 +184,19 @@ def change_settings(deployment: Deployment, _judge: Judge) -> None:
     settings.check_secret(deployment)
 
 
+def greedy_clients(deployment: Deployment, judge: Judge) -> None:
+    """Logins work beside a client with a wrong password, and a deploy works in a full store."""
+    with greedy.wrong_password(deployment):
+        _check_access(deployment, judge)
+    judge.accept_full_store()
+    with greedy.full_store(deployment):
+        _apply_release(deployment, "--wait")
+        _wait_for_release(deployment)
+        settings.restart_instances(deployment)
+    # The key history has made space for keys.
+    key_history.write_and_delete(deployment)
+
+
 def restore(deployment: Deployment, judge: Judge) -> None:
     """All servers are lost, and restored on other machines. The agent keeps serving, and follows by itself."""
     laptop, (first, *others) = deployment.laptop, SERVERS
@@ -280,11 +294,15 @@ def _sessions(deployment: Deployment) -> list[dict]:
     return [it.outcomes[-1].result or {} for it in deployment.clients.all() if it.kind == "signed-in"]
 
 
-def _release(deployment: Deployment, how: str) -> None:
+def _apply_release(deployment: Deployment, how: str) -> None:
     file = deployment.laptop.home / "config/edge.yaml"
     file.write_text(file.read_text().replace(f"release-{deployment.release}", f"release-{deployment.release + 1}"))
     deployment.release += 1
     deployment.apply(how)
+
+
+def _release(deployment: Deployment, how: str) -> None:
+    _apply_release(deployment, how)
     keys.publish_release(deployment)
     keys.share_between_workers(deployment)
     _wait_for_release(deployment)
