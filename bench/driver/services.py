@@ -16,7 +16,7 @@ from functools import partial
 from . import proxies
 from .features import Json
 from .http import SETTLE, SHORT_ROUNDS
-from .process import BenchError, Process, Stage, cpu_seconds, free_port, undisturbed, wait_for
+from .process import BenchError, Process, Stage, cpu_seconds, family, free_port, undisturbed, wait_for
 from .run import Run
 from .sidecars import Sidecar
 from .table import OURS, Figure, Section, medians
@@ -148,8 +148,10 @@ def measure_memory(run: Run) -> Section:
         for caller, callee in calls:
             _check(OURS, Route(agent.proxy, callee, agent.wrapper(caller)))
         time.sleep(SETTLE)
-        parts = {"the node": _memory([agent.process]), f"{SERVICES} × skein run": _memory(wrappers)}
-        totals = {OURS: _memory([agent.process, *wrappers])}
+        reapers = [_reaper(wrapper) for wrapper in wrappers]
+        parts = {"the node": _memory([agent.process]), f"{SERVICES} × skein run": _memory(wrappers),
+                 f"{SERVICES} × run-reaper": _memory([], reapers)}
+        totals = {OURS: _memory([agent.process, *wrappers], reapers)}
         if run.tools.has("Envoy"):
             totals["Envoy"] = _sidecar_memory(run, stage, folder, calls, ports)
     figures = []
@@ -239,11 +241,20 @@ def _sidecar_memory(run: Run, stage: Stage, folder: pathlib.Path, calls: list[tu
     return _memory(processes)
 
 
-def _memory(processes: list[Process]) -> dict[str, float]:
-    """The sum in MB, without their children. PSS counts a page that they share once, and RSS once for each."""
+def _reaper(wrapper: Process) -> int:
+    """The id of the helper process that `skein run` keeps beside its command."""
+    for pid in family(wrapper.pid):
+        if pathlib.Path(f"/proc/{pid}/comm").read_text() == "run-reaper\n":
+            return int(pid)
+    raise BenchError("skein run has no run-reaper")
+
+
+def _memory(processes: list[Process], helpers: Sequence[int] = ()) -> dict[str, float]:
+    """The sum in MB, without other children. PSS counts a page that they share once, and RSS once for each."""
     for process in processes:
         process.check()
-    text = "".join(pathlib.Path(f"/proc/{process.pid}/smaps_rollup").read_text() for process in processes)
+    pids = [*(process.pid for process in processes), *helpers]
+    text = "".join(pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in pids)
     return {field: sum(map(int, re.findall(rf"^{field}: +(\d+) kB", text, re.M))) * 1024 / 1e6
             for field in ("Pss", "Rss")}
 
