@@ -7,8 +7,9 @@ use node_base::state::event_log::EventLog;
 use store_mvcc::printable;
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 
-const LOSS: &str = "lost old versions of its keys, because the store is short of space; delete \
-                    keys, keep fewer versions, or raise --quota";
+const LOSS: &str = "lost old versions of its keys, because their history has used up its share \
+                    of the quota; give the prefix its own KeyPolicy, keep fewer versions, delete \
+                    keys, or raise --quota";
 
 /// Records each prefix that `losses` reports. Never returns.
 pub async fn record(mut losses: Receiver<Bytes>, events: EventLog) {
