@@ -91,9 +91,17 @@ impl<'a> Delivery<'a> {
         registered.retain(|it| holders.iter().all(|(node, _)| *node != it.node));
         for (node, report) in self.reports.iter().filter(|(_, it)| it.keys.is_none()) {
             let commands = report.settings.iter();
-            for command in commands.filter(|it| it.service == described.name && !it.has_exited) {
+            let commands = Vec::from_iter(
+                commands.filter(|it| it.service == described.name && !it.has_exited),
+            );
+            for command in &commands {
                 registered.retain(|it| Some(&it.id) != command.instance.as_ref());
                 unknown(node, &command.id);
+            }
+            // A command without a port and without Settings has no row of its own.
+            let is_listed = !commands.is_empty() || registered.iter().any(|it| it.node == *node);
+            if !is_listed && report.running_services.contains(&service.name.to_string()) {
+                unknown(node, "a command");
             }
         }
         for instance in &registered {

@@ -447,7 +447,7 @@ mod tests {
         let (small, large) = (Arc::new(Semaphore::new(2)), Arc::new(Semaphore::new(512)));
         let held = read(RelayedCall::PERMIT_BYTES + 1, &small).await.unwrap();
         let refusal = read(1, &small).await.unwrap_err();
-        assert_eq!(refusal.code(), tonic::Code::ResourceExhausted);
+        assert_eq!(refusal.code(), Code::ResourceExhausted);
         assert!(read(0, &small).await.is_ok(), "a read needs no permit");
         drop(held);
         assert_eq!(read(1, &small).await.unwrap().0, "x");

@@ -139,11 +139,11 @@ impl Progress {
                 "the instances on {} are unknown: it {}",
                 node.node, node.reason
             );
-            // Gossip still sees such a node, so its instances may be running.
-            if node.reason.starts_with("did not respond") {
-                self.awaited.push(line);
-            } else {
+            // Gossip still sees any other node, so its instances may be running.
+            if ["is down", "has stopped"].contains(&&*node.reason) {
                 self.warnings.push(line);
+            } else {
+                self.awaited.push(line);
             }
         }
         if view.omitted > 0 {
@@ -245,6 +245,19 @@ mod tests {
         ] {
             let views = [view(&[follower(followed, KeysState::Behind)])];
             assert_eq!(is_done(&views, prefix), !is_awaited, "{followed} {prefix}");
+        }
+    }
+
+    #[test]
+    fn a_node_without_a_report_is_awaited_unless_it_is_down() {
+        for (reason, is_awaited) in [("is down", false), ("did not respond in time", true)] {
+            let (mut view, node) = (view(&[]), "n2".to_owned());
+            view.origin.missing.push(MissingNode {
+                node,
+                reason: reason.into(),
+            });
+            assert_eq!(is_done(&[view.clone()], "shop/"), !is_awaited);
+            assert!(is_done(&[view], "blog/"), "no Service has that prefix");
         }
     }
 
