@@ -69,3 +69,18 @@ def share_between_workers(deployment: Deployment) -> None:
     eventually("a worker writes its key", lambda: writer.skein(*etcdctl, "put", key, release))
     check_equal("the worker's key", reader.skein(*etcdctl, "get", key).split(), [key, release])
     wait_for_config(deployment.follower, {"release": release})
+    _confirm_delivery(deployment)
+
+
+def _confirm_delivery(deployment: Deployment) -> None:
+    """The operator can see that the follower has the release, and its node keeps a copy."""
+    node = deployment.nodes[AGENT]
+    file = deployment.laptop.write("worker-keys.yaml", f"release: {deployment.release}")
+    deployment.operate("kv", "apply", "-f", file, "--prefix=/skein/keys/default/worker/", "--wait=60s")
+
+    def followers() -> list[tuple[str, str]]:
+        (service,) = json.loads(deployment.operate("services", "worker", "-o", "json"))["services"]
+        return [(it["node"], it["state"]) for it in service["keys"]["instances"] if it["follows"]]
+
+    eventually("the follower is listed as current", lambda: followers() == [(node.name, "current")])
+    check_equal("the node has a copy of the keys", (node.data_dir / "keys/default.worker").exists(), True)

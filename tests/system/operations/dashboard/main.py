@@ -75,7 +75,7 @@ SERVICES = """
 ---
 {kind: Service, name: api, labels: {tier: core}}
 ---
-{kind: Service, name: reports}
+{kind: Service, name: reports, keys: {prefix: reports/}}
 ---
 {kind: Settings, name: api, env: {LOG_LEVEL: info}}
 ---
@@ -470,6 +470,7 @@ def check_calls_between_services(shop: Shop, browser: Browser) -> None:
     browser.expect("tbody tr", "reports", "Authorization/api: no allow rule matches", "Segment/core")
     browser.expect("tbody tr", "core", "allow[0]", "from: [web], path_prefix: /v1", "denied")
     browser.expect("tbody tr", "api", "pid", "current")
+    browser.expect("tbody tr", "reports/", "pid", "unknown", "it has read no keys over HTTP")
     browser.expect(".edge-label", "denied")
     until("both callers are shown", lambda: len(browser.texts(".edge")) == 2)
     assert_readable_in_both_themes(browser, "services")
