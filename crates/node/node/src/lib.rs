@@ -47,6 +47,12 @@ pub fn run(
     options.has_builtin_ca |= CredentialsDir::of_node(&options.data_dir).is_set_up();
     agent::adjust_options(&mut options);
     file_limit::raise();
+    if !proxy_server::detect_tcp_info() {
+        tracing::warn!(
+            "the kernel does not report the state of TCP connections, as under emulation; the proxy \
+             will notice a silent endpoint only by its probes, new connections and timeouts"
+        );
+    }
     let runtime = control_runtime(options.control_threads)?;
     runtime.spawn(supervisor::feed_watchdog());
     let audit = AuditLog::start(options.audit_log.as_deref(), options.name.as_str())?;

@@ -60,6 +60,7 @@ pub use filters::FilterError;
 pub use net::bind::BindError;
 pub use net::clock::timestamp;
 pub use net::reserved::ReservedPorts;
+pub use net::tcp_state::detect_tcp_info;
 pub use outbound::callers::{Callers, Identified, TcpCallee, WORKLOAD_KEYS_ADDRESS, WorkloadCalls};
 pub use outbound::egress::{Egress, EgressError};
 pub use outbound::network::CallerNetwork;

@@ -1,8 +1,10 @@
 //! What the kernel knows about the peer of a TCP connection (`TCP_INFO` in tcp(7)).
 
+use std::panic;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use nix::sys::socket::{getsockopt, setsockopt};
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, getsockopt, setsockopt, socket};
 use nix::{getsockopt_impl, libc, setsockopt_impl, sockopt_impl};
 use tokio::net::TcpStream;
 
@@ -12,6 +14,25 @@ const TCP_CLOSE: u8 = 7;
 const TCP_RTO_MAX_MS: libc::c_int = 44;
 /// The kernel's own limit for the time between two retransmissions.
 pub(crate) const RETRANSMIT_INTERVAL_DEFAULT: Duration = Duration::from_secs(120);
+
+/// The kernel returns less of `TCP_INFO` than [`TcpState`] needs.
+static IS_INFO_SHORT: AtomicBool = AtomicBool::new(false);
+
+/// Finds out whether the kernel reports the state of connections. QEMU's emulation returns only a
+/// few bytes of it, at which nix panics. This replaces the panic hook for a moment, so call it
+/// before other threads have work.
+pub fn detect_tcp_info() -> bool {
+    let flags = SockFlag::SOCK_CLOEXEC;
+    let Ok(socket) = socket(AddressFamily::Inet, SockType::Stream, flags, None) else {
+        return true;
+    };
+    let hook = panic::take_hook();
+    panic::set_hook(Box::new(|_| {}));
+    let is_short = panic::catch_unwind(|| getsockopt(&socket, options::TcpInfo)).is_err();
+    panic::set_hook(hook);
+    IS_INFO_SHORT.store(is_short, Ordering::Relaxed);
+    !is_short
+}
 
 /// Owns a socket, and lends it to code that runs outside the connection's task.
 pub(crate) trait SocketOwner {
@@ -39,8 +60,11 @@ pub(crate) struct TcpState {
 }
 
 impl TcpState {
-    /// `None` if the connection has ended.
+    /// `None` if the connection has ended, or if the kernel does not report its state.
     pub(crate) fn of(socket: &TcpStream) -> Option<Self> {
+        if IS_INFO_SHORT.load(Ordering::Relaxed) {
+            return None;
+        }
         let info = getsockopt(socket, options::TcpInfo).ok()?;
         let quiet_ms = info.last_ack_received_ms.min(info.last_data_received_ms);
         (info.state != TCP_CLOSE).then(|| Self {
