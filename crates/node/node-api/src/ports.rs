@@ -320,7 +320,7 @@ impl Ports {
             ..self.api.mesh_service.clone()
         };
         server.register(&mut pages.registry());
-        pages.views.count_store_calls(server.calls());
+        pages.views.observe_store_server(&server);
         let metrics: MetricsText = Arc::new(move || pages.metrics());
         let control = Services::default()
             .with(config)

@@ -59,4 +59,5 @@ pub use services::lease::OwnLeasesOnly;
 pub use watch::hub::WatchHub;
 pub use write::Writer;
 pub use write::admission::{Admission, AdmissionError, Admitted, KeyRules, ValueCheck};
+pub use write::key_owners::{KeyOwner, KeyOwners};
 pub use write::quota::{SERVICE_USER_PREFIX, current_bytes};

@@ -9,6 +9,7 @@
 pub(crate) mod admission;
 pub(crate) mod admission_queue;
 pub(crate) mod internal;
+pub(crate) mod key_owners;
 pub(crate) mod key_policies;
 mod once;
 pub(crate) mod quota;
@@ -39,6 +40,7 @@ use crate::request::error::{WriteError, invalid_proposal};
 use crate::request::response::{WriteOutcome, command_error};
 use crate::write::admission::Admission;
 use crate::write::admission_queue::AdmissionQueue;
+use crate::write::key_owners::KeyOwners;
 use crate::write::key_policies::{AUTHOR_REQUIRED, KeyPolicies, check_author, lacks_author};
 use crate::write::quota::{LeaseId, Quota};
 use crate::write::reserved::{Route, check_compares, route};
@@ -58,6 +60,7 @@ struct Inner {
     admission_queue: AdmissionQueue,
     versions: ClusterVersion,
     quota: Quota,
+    owners: Arc<KeyOwners>,
     policies: Arc<KeyPolicies>,
     leader: Arc<LeaderClient>,
     authorizer: Authorizer,
@@ -117,6 +120,7 @@ impl Writer {
                 admission_queue,
                 versions,
                 quota,
+                owners: Arc::new(KeyOwners::new(limits.quota_bytes)),
                 policies,
                 leader,
                 authorizer,
@@ -124,6 +128,11 @@ impl Writer {
                 limits,
             }),
         }
+    }
+
+    /// Shows which clients have filled the store through this server.
+    pub fn key_owners(&self) -> Arc<KeyOwners> {
+        Arc::clone(&self.inner.owners)
     }
 
     pub(crate) fn quota(&self) -> &Quota {
@@ -229,7 +238,11 @@ impl Writer {
                 quota::record_refusal(&write.proposal, &status);
                 Box::pin(self.recover(write, assigns_id, status)).await
             }
-            outcome => outcome,
+            Ok(outcome) => {
+                let image = || store.images().borrow().clone();
+                (self.inner.owners).record(&write.proposal, outcome.revision, image);
+                Ok(outcome)
+            }
         }
     }
 

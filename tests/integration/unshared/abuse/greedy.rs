@@ -137,6 +137,77 @@ fn a_user_with_too_many_long_polls_is_refused_and_named() {
 }
 
 #[test]
+fn a_full_store_is_blamed_on_the_user_that_filled_it() {
+    let mut mesh = Mesh::prepare(1);
+    let mut node = mesh.nodes.remove(0).with(&["--quota", "1MiB"]);
+    node.start();
+    mesh.nodes.push(node);
+    mesh.wait_formed();
+    let node = &mesh.nodes[0];
+    for user in ["root", "hog", "ann"] {
+        node.skein(&["user", "add", user, "--new-password=secret"])
+            .ok();
+        node.skein(&["user", "grant-role", user, "root"]).ok();
+    }
+    node.skein(&["auth", "enable"]).ok();
+    let put = |user: &str, key: &str, bytes| {
+        let flag = format!("--user={user}:secret");
+        mesh.skein_with_input(&["put", key, "-", &flag], &vec![b'x'; bytes])
+    };
+    put("ann", "app/small", 50_000).ok();
+    // The user that fills the store is never refused.
+    put("hog", "app/large", 1_100_000).ok();
+    let root = ["--user=root:secret"];
+    assert_eq!(problem(node, "quota", &root), None);
+    assert!(put("ann", "app/next", 1).stderr.contains("space exceeded"));
+    let message = until_some("doctor names a client", || problem(node, "quota", &root));
+    assert!(
+        message.contains("user `hog` (127.") && !message.contains("`ann`"),
+        "{message}"
+    );
+    node.skein(&["del", "app/large", root[0]]).ok();
+    until("the problem ends", || {
+        problem(node, "quota", &root).is_none()
+    });
+}
+
+#[test]
+fn a_slow_reader_of_the_etcd_api_is_refused_and_fast_readers_are_not() {
+    let mesh = start_after("ulimit -d 1048576");
+    let node = &mesh.nodes[0];
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _entered = runtime.enter();
+    let client = client(node);
+    runtime.block_on(put_large_values(&client));
+    // Together they are five times the share of one client.
+    let reads = (0..30).map(|_| {
+        let client = super::client(node);
+        runtime.spawn(async move { client.range(super::all_keys()).await.map(|it| it.count) })
+    });
+    for read in Vec::from_iter(reads) {
+        assert_eq!(runtime.block_on(read).unwrap().unwrap(), 16);
+    }
+    assert_eq!(problem(node, "memory", &[]), None);
+
+    let mut slow = RawClient::with_settings(node, super::WINDOW_OF_1);
+    (0..2).for_each(|_| slow.call(super::RANGE, Some(super::ALL_KEYS)));
+    // Only the refusal ends a stream, because the window holds the other response back.
+    loop {
+        let mut head = [0; 9];
+        slow.socket.read_exact(&mut head).unwrap();
+        let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+        slow.socket
+            .read_exact(&mut vec![0; length as usize])
+            .unwrap();
+        if head[3] == super::HEADERS && head[4] & super::END_STREAM != 0 {
+            break;
+        }
+    }
+    assert!(problem(node, "memory", &[]).is_some());
+    assert_serves_others(node, "beside");
+}
+
+#[test]
 fn anonymous_idle_connections_and_watches_leave_space_for_commands() {
     let mesh = start_after("ulimit -n 1024");
     let node = &mesh.nodes[0];

@@ -49,7 +49,7 @@ const RULES: [Rule; 4] = [
     Rule {
         resource: SharedResource::Quota,
         subject: "quota",
-        cause: "the store is full, and refuses the writes of these clients, the most persistent first",
+        cause: "the store is full and refuses writes; it was filled by",
         remedy: "find the largest prefixes on the Store page of `skein ui`, delete keys or raise the \
                  quota, and limit such a prefix with a KeyPolicy",
     },
@@ -65,6 +65,7 @@ enum Client<'a> {
 #[derive(Default)]
 struct Usage {
     refusals: u64,
+    stored_bytes: u64,
     addresses: BTreeSet<IpAddr>,
 }
 
@@ -85,12 +86,18 @@ pub(super) fn check(facts: &Facts) -> Check {
                 };
                 let usage = clients.entry(client).or_default();
                 usage.refusals = usage.refusals.saturating_add(greedy.refusals);
+                usage.stored_bytes = usage.stored_bytes.saturating_add(greedy.stored_bytes);
                 usage.addresses.extend(&greedy.addresses);
-                nodes.push(node.name.clone());
+                if greedy.refusals > 0 {
+                    nodes.push(node.name.clone());
+                }
             }
         }
         nodes.dedup();
-        if !nodes.is_empty() {
+        if rule.resource == SharedResource::Quota {
+            keep_fillers(&mut clients, facts.store_bytes);
+        }
+        if !nodes.is_empty() && !clients.is_empty() {
             let (servers, clients) = (name_nodes(&nodes), name_clients(&clients));
             let message = format!("on {servers}, {}: {clients}", rule.cause);
             let found = check.add(
@@ -106,10 +113,25 @@ pub(super) fn check(facts: &Facts) -> Check {
     check
 }
 
-/// Those with the most refusals, and the number of the others.
+/// A full store refuses every client, so refusals show no cause. Keeps the clients with at least half
+/// as much data as the largest, unless they have less than a quarter of the store together.
+fn keep_fillers(clients: &mut BTreeMap<Client<'_>, Usage>, store_bytes: u64) {
+    let largest = clients
+        .values()
+        .map(|it| it.stored_bytes)
+        .max()
+        .unwrap_or(0);
+    clients.retain(|_, it| it.stored_bytes > largest / 2);
+    let total = (clients.values()).fold(0_u64, |sum, it| sum.saturating_add(it.stored_bytes));
+    if total < store_bytes / 4 {
+        clients.clear();
+    }
+}
+
+/// Those with the most data or refusals, and the number of the others.
 fn name_clients(clients: &BTreeMap<Client<'_>, Usage>) -> String {
     let mut clients = Vec::from_iter(clients);
-    clients.sort_by_key(|(_, usage)| Reverse(usage.refusals));
+    clients.sort_by_key(|(_, usage)| Reverse((usage.stored_bytes, usage.refusals)));
     let name = |(client, usage): &(&Client<'_>, &Usage)| {
         let addresses = usage.addresses.iter().take(NAMED_MAX);
         let addresses = Vec::from_iter(addresses.map(IpAddr::to_string)).join(", ");
@@ -159,6 +181,29 @@ mod tests {
         assert_eq!(problem.nodes, ["n1", "n2"]);
         let clients = r": user `a\n\u{1b}` (10.0.0.1, ::1), the client at 10.0.0.9";
         assert!(problem.message.ends_with(clients), "{}", problem.message);
+    }
+
+    #[test]
+    fn a_full_store_is_blamed_on_the_client_with_the_data_and_only_while_it_refuses_writes() {
+        let client = |user: &str, stored_bytes: u64, refusals: u64| {
+            format!(
+                r#"{{"resource": "quota", "user": "{user}", "stored_bytes": {stored_bytes}, "refusals": {refusals}}}"#
+            )
+        };
+        for (hog_bytes, refusals, is_named) in [(450, 99, true), (450, 0, false), (60, 99, false)] {
+            let mut facts = healthy();
+            facts.store_bytes = 1_000;
+            report(&mut facts, 0, &client("hog", hog_bytes, 0));
+            report(&mut facts, 1, &client("hog", hog_bytes, 0));
+            report(&mut facts, 2, &client("ann", 50, refusals));
+            let problems = examine(&facts).problems;
+            assert_eq!(problems.len(), usize::from(is_named), "{problems:?}");
+            assert!(
+                problems
+                    .iter()
+                    .all(|it| it.message.ends_with("by: user `hog`"))
+            );
+        }
     }
 
     #[test]

@@ -72,6 +72,8 @@ pub struct GreedyClient {
     pub addresses: Vec<IpAddr>,
     /// How often it was refused or disconnected.
     pub refusals: u64,
+    /// For the quota: about how much of the store it has written through this server.
+    pub stored_bytes: u64,
 }
 
 /// What the clients of a server share.

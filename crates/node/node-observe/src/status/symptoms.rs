@@ -1,6 +1,7 @@
 //! The part of this node's symptoms that is about its process and its store.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mesh_report::report::{
@@ -12,6 +13,7 @@ use proxy_server::ProxyMetrics;
 use rpc::CallMetrics;
 use rpc::greedy::{self, Resource};
 use store_raft::Store;
+use store_server::KeyOwners;
 
 use crate::status::handle::StatusHandle;
 use crate::status::problems::OpenProblems;
@@ -29,6 +31,7 @@ pub struct SymptomsPart {
     problems: OpenProblems,
     /// Set once the store's server runs.
     pub(crate) calls: Mutex<Option<CallMetrics>>,
+    pub(crate) key_owners: Mutex<Option<Arc<KeyOwners>>>,
     /// Oldest first.
     samples: Mutex<VecDeque<(Instant, Totals)>>,
 }
@@ -69,6 +72,7 @@ impl ReportPart for SymptomsPart {
         symptoms.lost_spans = increase(MINUTE, |it| it.lost_spans);
         symptoms.descriptors_percent = process::descriptors_percent().unwrap_or(0);
         symptoms.greedy_clients = greedy::recent().into_iter().map(greedy_client).collect();
+        (symptoms.greedy_clients).extend(store.iter().flat_map(|it| self.fillers(it)));
         symptoms.error_kind = self.error_kind(store.as_ref());
         let filters = sources.filter_errors.borrow().clone();
         symptoms.failed_filters = filters.iter().map(|it| it.resource.to_string()).collect();
@@ -109,6 +113,7 @@ fn greedy_client(client: greedy::GreedyClient) -> GreedyClient {
         user: client.user,
         addresses: client.addresses,
         refusals: client.refusals,
+        stored_bytes: 0,
     }
 }
 
@@ -119,8 +124,26 @@ impl SymptomsPart {
             proxy,
             problems,
             calls: Mutex::default(),
+            key_owners: Mutex::default(),
             samples: Mutex::default(),
         }
+    }
+
+    /// The clients with the most data, once the store is half full.
+    fn fillers(&self, store: &Store) -> Vec<GreedyClient> {
+        let image = store.images().borrow().clone();
+        let is_large =
+            image.resident_bytes() >= self.status.sources.info.options.limits.quota_bytes / 2;
+        let owners = self.key_owners.lock().clone().filter(|_| is_large);
+        let largest = owners.into_iter().flat_map(|it| it.largest(&image));
+        let clients = largest.map(|owner| GreedyClient {
+            resource: SharedResource::Quota,
+            user: owner.user,
+            addresses: Vec::from_iter(owner.addresses),
+            refusals: 0,
+            stored_bytes: owner.bytes,
+        });
+        clients.collect()
     }
 
     fn totals(&self, store: Option<&Store>) -> Totals {

@@ -92,9 +92,11 @@ impl Views {
         Box::pin(monitor::run(Arc::clone(&self.0.sources), events))
     }
 
-    /// Lets failing store calls become a problem.
-    pub fn count_store_calls(&self, calls: rpc::CallMetrics) {
-        *self.0.sources.symptoms.calls.lock() = Some(calls);
+    /// Lets failing store calls, and the clients that fill the store, become problems.
+    pub fn observe_store_server(&self, server: &store_server::StoreServer) {
+        let symptoms = &self.0.sources.symptoms;
+        *symptoms.calls.lock() = Some(server.calls());
+        *symptoms.key_owners.lock() = Some(server.writer().key_owners());
     }
 
     /// The view as JSON. All work that grows with the mesh runs on the blocking pool.

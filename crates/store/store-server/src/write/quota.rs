@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::alarms;
+use crate::write::key_owners::user_of;
 
 /// The names of the services' etcd users start with this.
 pub const SERVICE_USER_PREFIX: &str = "skein-service/";
@@ -74,18 +75,14 @@ pub fn current_bytes(image: &Image) -> u64 {
     image.resident_bytes() - image.history_bytes() - image.key_history_bytes()
 }
 
-/// Reports the caller to `doctor` if `status` refuses an application's key for lack of space. Call
+/// Reports to `doctor` if `status` refuses an application's key for lack of space. Call
 /// it on the server that has received the call, which knows the client's address.
 pub(crate) fn record_refusal(proposal: &Proposal, status: &Status) {
     if status.message().starts_with(errors::no_space().message())
         && proposal.command.any_put(|put| is_application_key(&put.key))
     {
-        let user = match &proposal.caller {
-            Caller::User { name, .. } => Some(name.as_str()),
-            Caller::Anonymous | Caller::Internal => None,
-        };
         let address = rpc::client_address().map(|it| it.ip());
-        greedy::record(Resource::Quota, user, address);
+        greedy::record(Resource::Quota, user_of(&proposal.caller), address);
     }
 }
 
