@@ -269,6 +269,22 @@ fn the_commands_show_which_instances_hold_the_keys() {
 }
 
 #[test]
+fn an_instance_is_current_in_the_encoding_that_it_reads() {
+    let mesh = SecureMesh::for_services(1);
+    mesh.apply(SERVICE);
+    mesh.apply("{kind: KeyPolicy, name: shop, prefix: shop/, values: json}");
+    put(&mesh.nodes[0], "4");
+    let _readers =
+        [("", "4"), ("values=json", "4"), ("values=text", "\"4\"")].map(|(query, value)| {
+            let mut reader = Reader::start(&mesh.nodes[0]);
+            let body = reader.send(query).expect(200).body;
+            assert_eq!(body.trim(), format!("{{\"workers\":{value}}}"), "{query}");
+            reader
+        });
+    wait_for_states(&mesh, &["current"; 3]);
+}
+
+#[test]
 fn a_server_waits_for_its_services_keys_in_its_own_store() {
     let mesh = SecureMesh::for_services(3);
     mesh.apply(SERVICE);
