@@ -37,8 +37,8 @@ pub use corruption::state_error;
 pub use forward::client::PeerChannels;
 pub use forward::data_keys::share_keys;
 pub use gateway::{
-    KEYS_PATH, KeyQuery, MetricsText, Operation, check_browser, is_key_path, key_error, reject,
-    rejection,
+    KEYS_PATH, KeyQuery, KeyRead, KeyTarget, MetricsText, Operation, check_browser, is_key_path,
+    key_error, reject, rejection,
 };
 pub use limits::{
     AUTH_TOKEN_TTL, HistoryLimits, JSON_BYTES_MAX, LEASE_TTL_MIN, Limits, QUOTA_BYTES,

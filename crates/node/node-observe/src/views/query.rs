@@ -173,8 +173,11 @@ impl Query {
                 let request = services::request(&self.parameters)?;
                 let fetched = self.reports(&shared.services, request).await;
                 let origin = self.origin_of(&fetched);
-                (self.build(move |context, it| services::build(context, origin, &fetched, it)))
-                    .await
+                let catalog = shared.sources.services.clone();
+                (self.build(move |context, it| {
+                    services::build(context, &catalog, origin, &fetched, it)
+                }))
+                .await
             }
             ViewName::Doctor => Box::pin(self.doctor()).await,
             ViewName::Xds => {
