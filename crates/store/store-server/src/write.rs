@@ -240,7 +240,7 @@ impl Writer {
             }
             Ok(outcome) => {
                 let image = || store.images().borrow().clone();
-                (self.inner.owners).record(&write.proposal, outcome.revision, image);
+                (self.inner.owners).record(&write.proposal, &outcome, image);
                 Ok(outcome)
             }
         }

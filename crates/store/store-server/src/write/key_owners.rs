@@ -9,7 +9,11 @@ use std::net::IpAddr;
 
 use model::is_application_key;
 use parking_lot::Mutex;
-use store_mvcc::{Caller, Image, Proposal};
+use store_api::etcdserverpb::TxnResponse;
+use store_api::etcdserverpb::response_op::Response as Part;
+use store_mvcc::{Caller, Command, Image, Op, Proposal, PutOp, TxnOp};
+
+use crate::request::response::{CommandResponse, WriteOutcome};
 
 /// About how many samples a full store has.
 const SAMPLES: u64 = 1024;
@@ -88,10 +92,16 @@ impl KeyOwners {
         owners
     }
 
-    /// Samples the puts of a proposal that was applied at `revision`. Call it within the client's call.
-    pub(crate) fn record(&self, proposal: &Proposal, revision: i64, image: impl Fn() -> Image) {
+    /// Samples the puts that `proposal` has applied. Call it within the client's call.
+    pub(crate) fn record(
+        &self,
+        proposal: &Proposal,
+        outcome: &WriteOutcome,
+        image: impl Fn() -> Image,
+    ) {
+        let revision = outcome.revision;
         let mut draw = revision.cast_unsigned();
-        proposal.command.any_put(|put| {
+        let mut sample_put = |put: &PutOp| {
             let bytes = (KEY_OVERHEAD_BYTES + put.key.len() + put.value.len()) as u64;
             // Fibonacci hashing spreads consecutive revisions evenly, and needs no shared state.
             draw = draw.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -106,8 +116,14 @@ impl KeyOwners {
                 };
                 self.add(sample, &image);
             }
-            false
-        });
+        };
+        match (&proposal.command, &outcome.response) {
+            (Command::Put(put), _) => sample_put(put),
+            (Command::Txn(txn), CommandResponse::Txn(response)) => {
+                for_each_applied_put(txn, response, &mut sample_put);
+            }
+            _ => {}
+        }
     }
 
     fn add(&self, sample: Sample, image: impl Fn() -> Image) {
@@ -123,6 +139,25 @@ impl KeyOwners {
     }
 }
 
+/// Skips the branches that did not run. Their keys can have been written at the same revision by
+/// another client, so their samples would count, once for each attempt.
+fn for_each_applied_put(txn: &TxnOp, response: &TxnResponse, visit: &mut impl FnMut(&PutOp)) {
+    let branch = if response.succeeded {
+        &txn.success
+    } else {
+        &txn.failure
+    };
+    for (op, result) in branch.iter().zip(&response.responses) {
+        match (op, &result.response) {
+            (Op::Put(put), _) => visit(put),
+            (Op::Txn(txn), Some(Part::ResponseTxn(response))) => {
+                for_each_applied_put(txn, response, visit)
+            }
+            _ => {}
+        }
+    }
+}
+
 /// The name under which `doctor` reports this caller, unless it reports an address.
 pub(super) fn user_of(caller: &Caller) -> Option<&str> {
     match caller {
@@ -133,13 +168,55 @@ pub(super) fn user_of(caller: &Caller) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use store_mvcc::{Command, DeleteOp, KeyRange, Machine, PutOp};
+    use store_mvcc::{Compare, CompareResult, CompareTarget, DeleteOp, KeyRange, Machine};
 
     use super::*;
 
+    const QUOTA: u64 = 4 << 20;
+
+    fn write(machine: &mut Machine, owners: &KeyOwners, user: &str, command: Command) {
+        let mut proposal = Proposal::new(command);
+        let outcome = WriteOutcome::new(machine.apply(&proposal)).unwrap();
+        proposal.caller = Caller::User {
+            name: user.into(),
+            revision: 0,
+        };
+        owners.record(&proposal, &outcome, || machine.image());
+    }
+
+    #[test]
+    fn a_client_that_keeps_losing_a_compare_owns_nothing() {
+        let (mut machine, owners) = (Machine::new(), KeyOwners::new(QUOTA));
+        let create = TxnOp {
+            compares: vec![Compare {
+                range: KeyRange::key("job"),
+                result: CompareResult::Equal,
+                target: CompareTarget::Version(0),
+            }],
+            success: vec![Op::Put(PutOp::new("job", vec![0; 10_000]))],
+            failure: Vec::new(),
+        };
+        let nested = TxnOp {
+            success: vec![Op::Txn(Box::new(create.clone()))],
+            ..TxnOp::default()
+        };
+        write(
+            &mut machine,
+            &owners,
+            "winner",
+            Command::Txn(nested.clone()),
+        );
+        for txn in [create, nested].into_iter().cycle().take(200) {
+            write(&mut machine, &owners, "loser", Command::Txn(txn));
+        }
+        let largest = owners.largest(&machine.image());
+        let users = Vec::from_iter(largest.iter().map(|it| it.user.as_deref()));
+        assert_eq!(users, [Some("winner")]);
+        assert_eq!(owners.samples.lock().all.len(), 1);
+    }
+
     #[test]
     fn only_current_values_count_however_small_they_are() {
-        const QUOTA: u64 = 4 << 20;
         let (mut machine, owners) = (Machine::new(), KeyOwners::new(QUOTA));
         for round in 0..5_000 {
             for (user, key, bytes) in [
@@ -147,13 +224,8 @@ mod tests {
                 ("overwriter", "counter".to_owned(), 2_000),
                 ("producer", format!("queue/{round}"), 2_000),
             ] {
-                let mut proposal = Proposal::new(Command::Put(PutOp::new(key, vec![0; bytes])));
-                let revision = machine.apply(&proposal).revision;
-                proposal.caller = Caller::User {
-                    name: user.into(),
-                    revision: 0,
-                };
-                owners.record(&proposal, revision, || machine.image());
+                let put = Command::Put(PutOp::new(key, vec![0; bytes]));
+                write(&mut machine, &owners, user, put);
             }
             let consume = Command::Delete(DeleteOp::new(KeyRange::prefix("queue/")));
             machine.apply(&Proposal::new(consume));
