@@ -10,6 +10,7 @@ mod full_store;
 mod identity;
 mod keys;
 mod keys_delivery;
+mod keys_documents;
 mod keys_http;
 mod keys_prefix;
 mod outages;

@@ -193,7 +193,7 @@ def use_a_secure_mesh(box: Sandbox) -> None:
     node.skein("user", "grant-role", "ann", "shop")
     box.write("ca.pem", node.skein("ca", "export"))
     url = f"https://{node.address('client')}/v1/keys"
-    for block in code_blocks("store/http.md", {"10.0.0.1:2379": node.address("client"), "60s": "1s"}):
+    for block in code_blocks("store/http.md", {"10.0.0.1:2379": node.address("client"), "30s": "1s"}):
         check("remedy" not in box.run("bash", "-ec", block, env={"PASSWORD": "secret"}), f"an error in {block}")
     check_equal("the manual's last write", node.skein("get", "shop/workers").split()[-1], "5")
 

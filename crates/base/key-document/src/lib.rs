@@ -30,7 +30,7 @@ pub use error::Error;
 pub use flatten::{Conversion, Problem, Refusal, RefusedField, Shape, Source, flatten};
 pub use parse::parse;
 pub use properties::{PropertiesError, Property, parse_properties};
-pub use render::render;
+pub use render::{render, render_mixed};
 pub use tree::DEPTH_MAX;
 
 #[cfg(test)]

@@ -18,6 +18,17 @@ pub fn render<'a>(
     keys: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
     encoding: Encoding,
 ) -> Result<String, Error> {
+    render_mixed(keys, &|_| encoding)
+}
+
+/// Like [`render()`], with an encoding for each key.
+///
+/// # Errors
+/// The first key that does not fit into a document.
+pub fn render_mixed<'a>(
+    keys: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
+    encoding: &dyn Fn(&str) -> Encoding,
+) -> Result<String, Error> {
     let entries = sorted(keys);
     // A string that grows by doubling would hold up to twice the document's size.
     let sizes = entries
@@ -28,7 +39,11 @@ pub fn render<'a>(
     Ok(out)
 }
 
-fn write_object(out: &mut String, tree: Tree<'_>, encoding: Encoding) -> Result<(), Error> {
+fn write_object(
+    out: &mut String,
+    tree: Tree<'_>,
+    encoding: &dyn Fn(&str) -> Encoding,
+) -> Result<(), Error> {
     let (mut children, mut separator) = (tree.children()?, "");
     out.push('{');
     while let Some(child) = children.peek() {
@@ -37,7 +52,7 @@ fn write_object(out: &mut String, tree: Tree<'_>, encoding: Encoding) -> Result<
         write_string(out, children.name(child.path));
         out.push(':');
         let written = match child.leaf() {
-            Some(value) => write_value(out, value, encoding),
+            Some(value) => write_value(out, value, encoding(child.path)),
             None => write_object(out, child, encoding),
         };
         written.map_err(|error| error.at(child.path))?;

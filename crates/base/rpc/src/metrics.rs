@@ -166,6 +166,18 @@ impl CallMetrics {
         )
     }
 
+    /// Counts a call of the method at `path` that has ended, and that no handler has counted.
+    pub fn record(&self, path: &str, error: Option<&Status>, took: Duration) {
+        let Some(method) = self.0.by_path.get(path) else {
+            return;
+        };
+        method.started.fetch_add(1, Ordering::Relaxed);
+        if let Some(status) = error {
+            method.count_overload(status);
+        }
+        method.finish(error.map_or(Code::Ok, Status::code), took);
+    }
+
     /// Wraps `handler` so that its calls are counted.
     pub fn counting(&self, handler: impl Handler) -> Arc<dyn Handler> {
         let metrics = self.clone();
@@ -203,6 +215,12 @@ impl Method {
                 (true, true) => "bidi_stream",
             },
             ..Self::default()
+        }
+    }
+
+    fn count_overload(&self, status: &Status) {
+        if status.code() == Code::ResourceExhausted && status.message() == self.overload_message {
+            self.overloads.fetch_add(1, Ordering::Relaxed);
         }
     }
 

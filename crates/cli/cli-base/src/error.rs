@@ -7,7 +7,7 @@ use mesh_identity::DirectoryError;
 use proxy_syntax::Diagnostic;
 use serde::Serialize;
 use store_api::errors;
-use store_api::verdict::KEY_POLICY_REFUSED;
+use store_api::verdict::{DOCUMENT_REFUSED, KEY_POLICY_REFUSED};
 use store_client::{ClientError, WatchError};
 use tonic::Code;
 
@@ -221,7 +221,10 @@ impl From<ClientError> for CommandError {
             ClientError::OutcomeUnknown { .. } => Self::new(ErrorKind::OutcomeUnknown, message),
             ClientError::Unavailable { .. } => Self::new(ErrorKind::Unreachable, message),
             ClientError::BadEndpoint { .. } | ClientError::NoEndpoint => Self::usage(message),
-            ClientError::Answered { message, .. } if message.starts_with(KEY_POLICY_REFUSED) => {
+            ClientError::Answered { message, .. }
+                if message.starts_with(KEY_POLICY_REFUSED)
+                    || message.starts_with(DOCUMENT_REFUSED) =>
+            {
                 Self::new(ErrorKind::Refused, message.trim_start_matches("skein: "))
             }
             ClientError::Answered { code, message } => Self::failed(match code {

@@ -6,6 +6,7 @@
 //! history, but never writes to the store.
 
 mod canonical;
+mod json_values;
 mod key_grants;
 #[cfg(test)]
 mod less_permission;
@@ -25,6 +26,7 @@ use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, Version};
 use node_trust::secrets::data_keys::DataKeys;
 use node_trust::secrets::seal::{self, Purpose};
 use proxy_config::migration::migrate;
+use proxy_config::resource::Spec;
 use proxy_config::{Change, ConfigSet, ResourceId, Validated, check_registration, newer_than};
 use proxy_syntax::Diagnostic;
 use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp};
@@ -154,6 +156,15 @@ impl Admission for ConfigAdmission {
         key_policy::rules(stored)
     }
 
+    fn keys_prefix(&self, key: &[u8], stored: &[u8]) -> Option<String> {
+        let id = ResourceId::from_key(str::from_utf8(key).ok()?)?;
+        let config = ConfigSet::default().replaced([(key, stored, 0)]);
+        match &config.resource(&id)?.spec {
+            Spec::Service(spec) => spec.keys_home(&id.name).map(|it| it.prefix),
+            _ => None,
+        }
+    }
+
     fn login_of<'a>(&self, call: &'a Extensions) -> Option<&'a str> {
         Author::login(call)
     }
@@ -280,6 +291,7 @@ impl ConfigAdmission {
             reject_any(&boundary::check(image, request, [&before, after], &nodes))?;
             let configs = [before.resources(), after.resources()];
             reject_any(&key_grants::check(image, &request.author, configs))?;
+            reject_any(&json_values::check(image, request, configs))?;
             // A rollback restores a config that the listeners have served before.
             if !delivery.is_rollback() {
                 reject_any(&after.hosts_exposed_since(&before))?;

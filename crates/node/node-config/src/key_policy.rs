@@ -42,6 +42,13 @@ pub fn warnings(
                  before then to keep it"
             ));
         }
+        if let Some(old) = old.filter(|it| it.values.is_some() && !has_json(after, &it.prefix)) {
+            texts.push(format!(
+                "programs will read the values of `{}` as text, so `false` arrives as \"false\"; \
+                 keep `values: json` unless they expect that",
+                old.prefix
+            ));
+        }
         if let Some(new) = new.filter(|it| old != Some(*it)) {
             texts.extend(examine(image, new, deadline));
         }
@@ -117,6 +124,11 @@ fn with_remedy(spec: &KeyPolicySpec, check: ValueCheck) -> ValueCheck {
 
 fn refuse_all(problem: String) -> ValueCheck {
     Arc::new(move |_: &[u8]| Err(format!("{problem}; apply the policy again")))
+}
+
+fn has_json(config: &ConfigSet, prefix: &str) -> bool {
+    let mut policies = config.of_kind(Kind::KeyPolicy).filter_map(|it| spec_of(it));
+    policies.any(|it| it.values.is_some() && prefix.starts_with(&it.prefix))
 }
 
 fn has_history(config: &ConfigSet, prefix: &str) -> bool {
@@ -231,6 +243,13 @@ mod tests {
         assert!(found[20].contains("25 values") && found[21].contains("more than 100B"));
         assert!(warned(&[POLICY], &[POLICY], 600).is_empty());
         assert!(warned(&[], &[POLICY], 0)[0].contains("only the first 0 keys"));
+    }
+
+    #[test]
+    fn removing_json_values_warns_unless_another_policy_declares_them() {
+        let json = "{kind: KeyPolicy, name: app, prefix: app/, values: json}";
+        assert!(warned(&[json], &[], 600)[0].contains("as text"));
+        assert!(warned(&[json], &[&json.replace("app/", "ap")], 600).is_empty());
     }
 
     #[test]

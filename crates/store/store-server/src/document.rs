@@ -1,25 +1,14 @@
 //! The keys below a prefix, as one document.
+//!
+//! HTTP renders documents, `guard` refuses the writes that would break those of Services, and
+//! `failures` lists those that are broken. [`Document::render`] decides for all three.
 
-use bytes::Bytes;
-use store_mvcc::{Image, KeyPolicy};
+pub(crate) mod check;
+pub(crate) mod failures;
+pub(crate) mod guard;
+mod shape;
 
-/// Which of a prefix's values are JSON. The others are text.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Encodings {
-    /// The prefix itself, or else longer ones.
-    pub(crate) json_prefixes: Vec<Bytes>,
-}
+pub(crate) use self::shape::{Defect, Document, size_of_key};
 
-impl Encodings {
-    /// What the key policies declare.
-    pub(crate) fn declared(image: &Image, prefix: &Bytes) -> Self {
-        let policies = image.key_policies();
-        let json_prefixes = if KeyPolicy::holds_json(policies, prefix) {
-            vec![prefix.clone()]
-        } else {
-            let below = (policies.iter()).filter(|it| it.is_json && it.prefix.starts_with(prefix));
-            below.map(|it| it.prefix.clone()).collect()
-        };
-        Self { json_prefixes }
-    }
-}
+#[cfg(test)]
+mod tests;

@@ -30,7 +30,7 @@ use self::routes::Methods;
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::keys::fuzz::requests as fuzz_key_requests;
-pub(crate) use self::keys::{HttpKeys, KeyReader};
+pub(crate) use self::keys::{HttpKeys, KeyReader, ReadMetrics};
 pub use self::keys::{
     KEYS_PATH, KeyQuery, KeyRead, KeyTarget, check_browser, is_key_path, key_error,
 };

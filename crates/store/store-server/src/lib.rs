@@ -34,6 +34,7 @@ mod write;
 pub use auth::guard::caller_of;
 pub use auth::passwords::{PasswordError, hash_password};
 pub use corruption::state_error;
+pub use document::failures::{FailedReads, UnreadablePrefix};
 pub use forward::client::PeerChannels;
 pub use forward::data_keys::share_keys;
 pub use gateway::{

@@ -32,8 +32,11 @@ use crate::auth::guard::GuardedServices;
 use crate::auth::passwords::Passwords;
 use crate::auth::token_sync::TokenSync;
 use crate::compaction;
+use crate::document::check::DocumentCheck;
+use crate::document::failures::FailedReads;
+use crate::document::guard::DocumentGuard;
 use crate::forward::client::{LeaderClient, PeerChannels};
-use crate::gateway::{self, HttpKeys, KeyReader, MetricsText, Pages};
+use crate::gateway::{self, HttpKeys, KeyReader, MetricsText, Pages, ReadMetrics};
 use crate::key_retention;
 use crate::lease::clock::LeaseClock;
 use crate::limits::{KEY_SCANS_MAX, Limits, REQUEST_SLACK};
@@ -78,7 +81,10 @@ pub struct StoreServer {
     members: MembershipChanges,
     hub: Arc<WatchHub>,
     headers: HeaderBuilder,
+    documents: DocumentCheck,
     calls: CallMetrics,
+    http_reads: ReadMetrics,
+    failed_reads: FailedReads,
     liveness: Arc<dyn Liveness>,
     limits: Limits,
     shutdown: Shutdown,
@@ -108,6 +114,11 @@ impl StoreServer {
             token_sync.clone(),
             limits.clone(),
         );
+        let documents = DocumentCheck {
+            guard: Arc::new(DocumentGuard::of(admission.clone())),
+            authorizer: authorizer.clone(),
+            reader: reader.clone(),
+        };
         let writer = Writer::new(
             admission,
             versions,
@@ -116,10 +127,12 @@ impl StoreServer {
             lease_clock.clone(),
             limits.clone(),
         );
+        let calls = call_metrics();
         Self {
             writer,
             reader,
             authorizer,
+            documents,
             token_sync,
             leader,
             members: MembershipChanges::new(store.clone(), liveness.clone()),
@@ -130,7 +143,9 @@ impl StoreServer {
                 shutdown.clone(),
             ),
             headers: HeaderBuilder::new(store.status_watch()),
-            calls: call_metrics(),
+            http_reads: ReadMetrics::new(calls.clone()),
+            failed_reads: FailedReads::default(),
+            calls,
             lease_clock,
             store,
             liveness,
@@ -181,11 +196,17 @@ impl StoreServer {
             limits: self.limits.clone(),
         }));
         registry.register_collector(Box::new(self.calls.clone()));
+        self.http_reads.register(registry);
     }
 
     /// The counters of the calls to this server. They do not keep the store open.
     pub fn calls(&self) -> CallMetrics {
         self.calls.clone()
+    }
+
+    /// The documents that clients of this server have failed to read.
+    pub fn failed_reads(&self) -> FailedReads {
+        self.failed_reads.clone()
     }
 
     /// The store that these services run on.
@@ -257,6 +278,7 @@ impl StoreServer {
             reader.clone(),
             headers.clone(),
             self.limits.clone(),
+            self.documents.clone(),
         );
         let queues = WaitQueues {
             writer: writer.clone(),
@@ -312,8 +334,10 @@ impl StoreServer {
 
     fn http_keys(&self) -> HttpKeys {
         let (authorizer, reader) = (self.authorizer.clone(), self.reader.clone());
+        let (hub, limits) = (self.hub.clone(), self.limits.clone());
         HttpKeys {
-            reader: KeyReader::new(authorizer, reader, self.hub.clone(), self.limits.clone()),
+            reader: KeyReader::new(authorizer, reader, hub, limits, self.failed_reads()),
+            metrics: self.http_reads.clone(),
             passwords: Passwords::default(),
         }
     }
@@ -344,6 +368,7 @@ impl StoreServer {
             reader: self.reader.clone(),
             hub: self.hub.clone(),
             limits: self.limits.clone(),
+            documents: self.documents.clone(),
             scans: Arc::new(Semaphore::new(KEY_SCANS_MAX)),
         }
     }

@@ -48,10 +48,7 @@ impl Handling {
 
     fn fail(&mut self, status: &Status) {
         self.code = status.code();
-        if self.code == Code::ResourceExhausted && status.message() == self.method.overload_message
-        {
-            self.method.overloads.fetch_add(1, Ordering::Relaxed);
-        }
+        self.method.count_overload(status);
     }
 }
 

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use key_document::Encoding;
 use store_api::errors;
+use store_api::etcdserverpb::kv_client::KvClient;
+use store_api::etcdserverpb::{PutRequest, PutResponse, TxnRequest, TxnResponse};
 use store_api::keyspb::key_changes_client::KeyChangesClient;
 use store_api::keyspb::keys_client::KeysClient;
 use store_api::keyspb::previews_client::PreviewsClient;
@@ -11,13 +13,17 @@ use store_api::keyspb::{
     DescribeResponse, EraseRequest, EraseResponse, HistoryRequest, HistoryResponse, PartialRestore,
     PlanRestoreRequest, UsageRequest,
 };
+use store_api::verdict::CHECK_DOCUMENTS_KEY;
 use store_client::{CallChannel, Client, ClientError};
-use tonic::{Code, Status};
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Request, Status};
 
 use crate::error::{CommandError, ErrorKind};
 use crate::output::escape;
 
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// A transaction can return many large values.
+const TXN_RESPONSE_BYTES_MAX: usize = 512 << 20;
 /// How many prefixes the error of a full store names.
 const LISTED_PREFIXES_MAX: usize = 3;
 
@@ -53,6 +59,45 @@ fn is_unknown_method(status: &Status) -> bool {
         Code::Unimplemented => true,
         Code::PermissionDenied => status.message().starts_with("skein: permission denied"),
         _ => false,
+    }
+}
+
+/// The flag of the commands that write keys. Without it, the server refuses to make a Service's
+/// document unreadable.
+#[derive(Debug, Clone, Copy, clap::Args)]
+#[command(about = None, long_about = None)]
+pub struct ForceFlag {
+    /// Write even if a Service could no longer read its keys as one document
+    #[arg(long)]
+    pub force: bool,
+}
+
+impl ForceFlag {
+    /// Like [`Client::put`], with that check.
+    pub async fn put(self, store: &Client, put: PutRequest) -> Result<PutResponse, ClientError> {
+        let call = |channel| {
+            let request = self.request(put.clone());
+            async move { Ok(kv(channel).put(request).await?.into_inner()) }
+        };
+        Box::pin(store.write_once(call)).await
+    }
+
+    /// Like [`Client::txn`], with that check.
+    pub async fn txn(self, store: &Client, txn: TxnRequest) -> Result<TxnResponse, ClientError> {
+        let call = |channel| {
+            let request = self.request(txn.clone());
+            async move { Ok(kv(channel).txn(request).await?.into_inner()) }
+        };
+        Box::pin(store.write_once(call)).await
+    }
+
+    fn request<T>(self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if !self.force {
+            let value = MetadataValue::from_static("true");
+            request.metadata_mut().insert(CHECK_DOCUMENTS_KEY, value);
+        }
+        request
     }
 }
 
@@ -195,6 +240,10 @@ fn size(bytes: u64) -> String {
         true => format!("{} KiB", bytes.div_ceil(1 << 10)),
         false => format!("{} MiB", bytes >> 20),
     }
+}
+
+fn kv(channel: CallChannel) -> KvClient<CallChannel> {
+    KvClient::new(channel).max_decoding_message_size(TXN_RESPONSE_BYTES_MAX)
 }
 
 fn client(channel: CallChannel) -> KeysClient<CallChannel> {

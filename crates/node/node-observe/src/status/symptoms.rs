@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use mesh_report::report::{
     ErrorKind, GreedyClient, Report, ReportRequest, SharedResource, StoreSymptoms,
+    UnreadableDocument,
 };
 use node_mesh::reports::ReportPart;
 use parking_lot::Mutex;
@@ -13,7 +14,7 @@ use proxy_server::ProxyMetrics;
 use rpc::CallMetrics;
 use rpc::greedy::{self, Resource};
 use store_raft::Store;
-use store_server::KeyOwners;
+use store_server::{FailedReads, KeyOwners, UnreadablePrefix};
 
 use crate::status::handle::StatusHandle;
 use crate::status::problems::OpenProblems;
@@ -32,6 +33,7 @@ pub struct SymptomsPart {
     /// Set once the store's server runs.
     pub(crate) calls: Mutex<Option<CallMetrics>>,
     pub(crate) key_owners: Mutex<Option<Arc<KeyOwners>>>,
+    pub(crate) failed_reads: Mutex<FailedReads>,
     /// Oldest first.
     samples: Mutex<VecDeque<(Instant, Totals)>>,
 }
@@ -56,6 +58,13 @@ impl ReportPart for SymptomsPart {
         };
         let (sources, now) = (&*self.status.sources, Instant::now());
         let store = sources.store.get();
+        if let Some(store) = &store {
+            let reads = self.failed_reads.lock().clone();
+            let unreadable = reads.unreadable(&store.image()).into_iter();
+            symptoms.unreadable_documents = unreadable
+                .map(|UnreadablePrefix { prefix, error }| UnreadableDocument { prefix, error })
+                .collect();
+        }
         let totals = self.totals(store.as_ref());
         let samples = self.sample(now, totals);
         let increase = |window: Duration, counter: fn(&Totals) -> u64| {
@@ -124,6 +133,7 @@ impl SymptomsPart {
             proxy,
             problems,
             calls: Mutex::default(),
+            failed_reads: Mutex::default(),
             key_owners: Mutex::default(),
             samples: Mutex::default(),
         }

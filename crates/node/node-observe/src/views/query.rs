@@ -92,10 +92,11 @@ impl Views {
         Box::pin(monitor::run(Arc::clone(&self.0.sources), events))
     }
 
-    /// Lets failing store calls, and the clients that fill the store, become problems.
+    /// Lets failing store calls and reads, and the clients that fill the store, become problems.
     pub fn observe_store_server(&self, server: &store_server::StoreServer) {
         let symptoms = &self.0.sources.symptoms;
         *symptoms.calls.lock() = Some(server.calls());
+        *symptoms.failed_reads.lock() = server.failed_reads();
         *symptoms.key_owners.lock() = Some(server.writer().key_owners());
     }
 

@@ -17,7 +17,9 @@ pub(crate) fn credentials(headers: &HeaderMap) -> Option<Result<Credentials, Sta
     let value = headers.get(header::AUTHORIZATION)?.as_bytes();
     let (scheme, encoded) = value.split_at_checked("basic ".len())?;
     let decode = || {
-        let text = String::from_utf8(STANDARD.decode(encoded.trim_ascii()).ok()?).ok()?;
+        // Many clients send ISO-8859-1, whatever the challenge asks for (RFC 7617, B.2).
+        let text = String::from_utf8(STANDARD.decode(encoded.trim_ascii()).ok()?)
+            .unwrap_or_else(|error| error.into_bytes().into_iter().map(char::from).collect());
         let (name, password) = text.split_once(':')?;
         Some(Credentials {
             name: name.to_owned(),

@@ -8,13 +8,16 @@ mod cache;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod metrics;
 mod read;
 mod relayed;
 mod request;
+mod slashes;
 mod tag;
 mod write;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::request::Parts;
@@ -22,11 +25,14 @@ use http::{HeaderValue, Method, Response, header};
 use prost::Message;
 use rpc::{Call, Handler, InProcess};
 use store_api::verdict::Proposed;
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 
 pub use self::browser::check_browser;
+use self::error::explain_denial;
 pub use self::error::key_error;
+pub(crate) use self::metrics::ReadMetrics;
 pub(crate) use self::read::KeyReader;
 pub use self::relayed::{KeyRead, KeyTarget};
 use self::request::{Action, KeyRequest};
@@ -39,6 +45,7 @@ pub(crate) struct HttpKeys {
     pub(crate) reader: KeyReader,
     /// Shared with the Auth service, so that both have one queue.
     pub(crate) passwords: Passwords,
+    pub(crate) metrics: ReadMetrics,
 }
 
 impl HttpKeys {
@@ -47,14 +54,23 @@ impl HttpKeys {
         services: &Arc<dyn Handler>,
         call: Box<Call>,
     ) -> Response<Body> {
-        let method = call.method().clone();
+        let (method, started) = (call.method().clone(), Instant::now());
+        let mut waited = Duration::ZERO;
         // Boxed, so that a waiting request keeps neither its head nor the state of a write.
         let response = match Box::pin(self.start(Arc::clone(services), *call)).await {
-            Ok(Started::Read(read)) => self.reader.serve(&read).await,
+            Ok(Started::Read(read)) => self.reader.serve(&read, &mut waited).await,
             Ok(Started::Written(response)) => Ok(*response),
             Err(status) => Err(status),
         };
-        finish(&method, response.unwrap_or_else(|it| key_error(&it)))
+        let (response, error) = match response {
+            Ok(response) => (response, None),
+            Err(status) => (key_error(&status), Some(status)),
+        };
+        if matches!(method, Method::GET | Method::HEAD) {
+            let took = started.elapsed().saturating_sub(waited);
+            self.metrics.record(response.status(), error.as_ref(), took);
+        }
+        finish(&method, response)
     }
 
     async fn start(&self, services: Arc<dyn Handler>, call: Call) -> Result<Started, Status> {
@@ -73,9 +89,15 @@ impl HttpKeys {
                 Ok(Started::Read(Box::new(read)))
             }
             Action::Write(action) => {
-                let write = write::prepare(&self.reader, &head, body, request.key, action).await;
-                let write = write.map_err(|status| Proposed::No.mark(status))?;
-                let response = write.submit(InProcess(services), head).await?;
+                let (key, caller) = (request.key, &login.caller);
+                let verb = match action.condition {
+                    Some(_) => "read and write",
+                    None => "write",
+                };
+                let write = write::prepare(&self.reader, &head, caller, body, key.clone(), action);
+                let write = write.await.map_err(|status| Proposed::No.mark(status))?;
+                let response = write.submit(InProcess(services), head).await;
+                let response = response.map_err(|it| explain_denial(it, caller, verb, &key))?;
                 Ok(Started::Written(Box::new(response)))
             }
         }

@@ -20,6 +20,7 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use crate::auth::guard::caller_of;
+use crate::document::check::DocumentCheck;
 use crate::limits::{KEY_PREVIEWS_MAX, Limits};
 use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
@@ -35,6 +36,7 @@ pub(crate) struct KeysService {
     pub(crate) reader: Reader,
     pub(crate) hub: Arc<WatchHub>,
     pub(crate) limits: Limits,
+    pub(crate) documents: DocumentCheck,
     pub(crate) scans: Arc<Semaphore>,
 }
 
@@ -76,7 +78,7 @@ impl KeysService {
             write_id_of(request.metadata())?,
             request.extensions().clone(),
         );
-        let write_bytes_max = self.limits.request_bytes;
+        let (write_bytes_max, force) = (self.limits.request_bytes, request.get_ref().force);
         let prepared = self.read(request, move |image, caller, request| {
             commit::prepare(image, caller, request, write_bytes_max)
         });
@@ -89,6 +91,9 @@ impl KeysService {
         let mut write = Submission::new(&caller, Command::Txn(txn), deadline);
         (write.proposal.id, write.proposal.keys) = (id, Some(Box::new(KeysOp::Expect(expected))));
         write.call = Some(&call);
+        if !force {
+            self.documents.run(&write.proposal, deadline).await?;
+        }
         let revision = self
             .writer
             .submit_limited(&mut write, TxnLimit::Internal)
@@ -125,8 +130,9 @@ impl Previews for KeysService {
         request: Request<pb::CommitRequest>,
     ) -> Result<Response<pb::CheckResponse>, Status> {
         let (writer, write_bytes_max) = (self.writer.clone(), self.limits.request_bytes);
+        let guard = Arc::clone(&self.documents.guard);
         let checked = self.read(request, move |image, caller, request| {
-            preview::check(&writer, image, caller, request, write_bytes_max)
+            preview::check(&writer, &guard, image, caller, request, write_bytes_max)
         });
         checked.await.map(Response::new)
     }
@@ -139,7 +145,7 @@ impl Previews for KeysService {
         let deadline = LeaderDeadline::of(request.metadata(), &self.limits);
         let image = self.reader.linearizable(deadline).await?;
         let (caller, prefix) = (caller_of(&request), &request.get_ref().prefix);
-        preview::describe(&image, &caller, prefix).map(Response::new)
+        preview::describe(&self.documents.guard, &image, &caller, prefix).map(Response::new)
     }
 }
 

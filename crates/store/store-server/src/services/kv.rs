@@ -6,7 +6,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use prost::Message;
 use store_api::etcdserverpb::kv_server::Kv;
 use store_api::etcdserverpb::request_op::Request as Op;
-use store_api::verdict::Proposed;
+use store_api::verdict::{CHECK_DOCUMENTS_KEY, Proposed};
 use store_api::{errors, etcdserverpb as pb};
 use store_mvcc::{Caller, Command, Image, ProposalId, RangeResult, SharedKeyValue};
 use store_raft::{Store, convert};
@@ -14,6 +14,7 @@ use tonic::{Extensions, Request, Response, Status};
 
 use crate::auth::guard::caller_of;
 use crate::corruption;
+use crate::document::check::DocumentCheck;
 use crate::limits::Limits;
 use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
@@ -38,6 +39,7 @@ pub(crate) struct KvService {
     reader: Reader,
     headers: HeaderBuilder,
     limits: Limits,
+    documents: DocumentCheck,
 }
 
 /// The parts of a write request besides its message.
@@ -45,6 +47,7 @@ struct WriteCall {
     id: Option<ProposalId>,
     caller: Caller,
     extensions: Extensions,
+    checks_documents: bool,
     leader_deadline: LeaderDeadline,
 }
 
@@ -55,6 +58,7 @@ impl KvService {
         reader: Reader,
         headers: HeaderBuilder,
         limits: Limits,
+        documents: DocumentCheck,
     ) -> Self {
         Self {
             store,
@@ -62,6 +66,7 @@ impl KvService {
             reader,
             headers,
             limits,
+            documents,
         }
     }
 
@@ -78,11 +83,12 @@ impl KvService {
         let id = write_id_of(request.metadata())?;
         let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
         let caller = caller_of(&request);
-        let (_, extensions, message) = request.into_parts();
+        let (metadata, extensions, message) = request.into_parts();
         let call = WriteCall {
             id,
             caller,
             extensions,
+            checks_documents: rpc::header(metadata.as_ref(), CHECK_DOCUMENTS_KEY).is_some(),
             leader_deadline,
         };
         Ok((message, call))
@@ -145,6 +151,9 @@ impl KvService {
         let mut write = Submission::new(&call.caller, command, call.leader_deadline);
         (write.context, write.proposal.id) = (context, call.id.clone());
         write.call = Some(&call.extensions);
+        if call.checks_documents {
+            Box::pin(self.documents.run(&write.proposal, call.leader_deadline)).await?;
+        }
         let outcome = self
             .writer
             .submit_limited(&mut write, TxnLimit::Client)

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use lifecycle::{Shutdown, block_in_place};
 use parking_lot::{Mutex, MutexGuard};
 use store_mvcc::{Image, KeyRange};
@@ -58,6 +59,8 @@ pub struct WatchHub {
     /// Whether there has been no leader for the grace period.
     leaderless: watch::Sender<bool>,
     auth_versions: watch::Sender<AuthVersion>,
+    /// The prefixes whose policy declares JSON values.
+    json_prefixes: watch::Sender<Vec<Bytes>>,
 }
 
 /// Whether auth is enabled, and the auth revision. Permissions can change only when this does.
@@ -100,6 +103,7 @@ impl WatchHub {
             is_suspended: AtomicBool::new(false),
             leaderless: watch::Sender::new(false),
             auth_versions,
+            json_prefixes: watch::Sender::default(),
         })
     }
 
@@ -142,6 +146,7 @@ impl WatchHub {
                 woken_streams: self.dispatch(&image, epoch).await,
             };
             self.publish_auth_version(auth_version_of(&image));
+            self.publish_json_prefixes(&image);
             let compacted = image.compact_revision();
             (self.compacted).send_if_modified(|it| std::mem::replace(it, compacted) != compacted);
             if let Some(pause) = pacing.pause_after(dispatched) {
@@ -163,6 +168,19 @@ impl WatchHub {
             *current = version;
             changed
         });
+    }
+
+    fn publish_json_prefixes(&self, image: &Image) {
+        let policies = image.key_policies().iter().filter(|it| it.is_json);
+        let prefixes = policies.map(|it| &it.prefix);
+        if !prefixes.clone().eq(self.json_prefixes.borrow().iter()) {
+            self.json_prefixes.send_replace(prefixes.cloned().collect());
+        }
+    }
+
+    /// Changes whenever a document may have changed without a change of its keys.
+    pub(crate) fn json_prefixes(&self) -> watch::Receiver<Vec<Bytes>> {
+        self.json_prefixes.subscribe()
     }
 
     /// Changes whenever permissions may have changed.

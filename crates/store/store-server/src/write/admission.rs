@@ -60,6 +60,11 @@ pub trait Admission: Send + Sync + 'static {
         KeyRules::default()
     }
 
+    /// The prefix of the keys that a stored Service reads, if it has keys. It may block.
+    fn keys_prefix(&self, _key: &[u8], _stored: &[u8]) -> Option<String> {
+        None
+    }
+
     /// Seals the secrets in a command for its way to the leader, which will admit it.
     fn seal_for_forwarding(&self, command: Command) -> Command;
 }

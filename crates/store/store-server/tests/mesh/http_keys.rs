@@ -2,6 +2,8 @@
 
 mod access;
 mod client;
+mod documents;
+mod intermediaries;
 mod waiting;
 
 use key_document::{Encoding, Refusal, Shape, Source, flatten};
@@ -67,8 +69,6 @@ fn a_condition_notices_every_write() {
         let first = put(node, "k", "if-none-match: *", "1").await.expect(204);
         put(node, "k", "if-none-match: *", "0").await.expect(412);
         put(node, "k", &missing.if_match(), "0").await.expect(412);
-        let weak = format!("if-match: W/{}", first.tag());
-        put(node, "k", &weak, "0").await.expect(412);
         let second = put(node, "k", &first.if_match(), "1").await.expect(204);
         put(node, "k", &first.if_match(), "0").await.expect(412);
         send(node, "DELETE k", &first.if_match(), b"")

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use cli_base::client::keys;
+use cli_base::client::keys::{self, ForceFlag};
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Output, escape};
@@ -85,6 +85,8 @@ struct Source {
     /// the prefix's KeyPolicy declares]
     #[arg(long, value_name = "ENCODING")]
     values: Option<Encoding>,
+    #[command(flatten)]
+    force: ForceFlag,
 }
 
 impl MeshCommand for Apply {
@@ -161,11 +163,12 @@ impl Source {
         let given = BTreeSet::from_iter(given.map(|(key, _)| key.clone()));
         let (mut plan, revision) =
             Plan::compare(store, selection, input.values, self.prune).await?;
+        plan.force = self.force.force;
         plan.warning = clash(&given, plan.extra_keys());
         // With its types, a document is meant to be read as a whole.
         if let Some(clash) = plan
             .warning
-            .take_if(|_| input.has_map && conversion == Conversion::Json)
+            .take_if(|_| !self.force.force && input.has_map && conversion == Conversion::Json)
         {
             return Err(CommandError::new(ErrorKind::Refused, clash));
         }

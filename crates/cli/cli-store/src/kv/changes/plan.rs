@@ -14,6 +14,7 @@ use store_api::etcdserverpb::RangeRequest;
 use store_api::keyspb::content::State;
 use store_api::keyspb::{CommitRequest, Content, PlanRestoreResponse, Selection, Unchanged, Write};
 use store_api::mvccpb::KeyValue;
+use store_api::verdict::DOCUMENT_REFUSED;
 use store_client::Client;
 
 use super::busy_keys::commit_unchanged;
@@ -342,6 +343,9 @@ impl PlanReport {
     }
 
     fn with_remedy(&self, mut error: CommandError) -> CommandError {
+        if (error.message).starts_with(DOCUMENT_REFUSED.trim_start_matches("skein: ")) {
+            return error;
+        }
         if self.restored_revision.is_some() && error.message.starts_with("KeyPolicy/") {
             error.message += "; to restore anyway, first relax the policy, but keep its `history`";
         } else if self.restored_revision.is_some() && error.kind == ErrorKind::Refused {

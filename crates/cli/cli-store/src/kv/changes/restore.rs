@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use cli_base::client::keys;
+use cli_base::client::keys::{self, ForceFlag};
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Output, escape};
@@ -47,6 +47,8 @@ pub struct Restore {
     skip_missing: bool,
     #[command(flatten)]
     message: MessageFlag,
+    #[command(flatten)]
+    force: ForceFlag,
     /// Show the changes without writing them
     #[arg(long)]
     dry_run: bool,
@@ -68,6 +70,7 @@ impl MeshCommand for Restore {
             self.plan_from_history(session, selection).await?
         };
         plan.message = self.message.text;
+        plan.force = self.force.force;
         plan.skips_changed = self.skip_missing;
         let mode = match (self.dry_run, self.yes) {
             (true, _) => Mode::DryRun,
@@ -129,7 +132,11 @@ impl Restore {
         if !self.message.text.is_empty() {
             flags += &shell::flag("message", self.message.text.as_bytes());
         }
-        for (flag, is_set) in [(" --dry-run", self.dry_run), (" --yes", self.yes)] {
+        for (flag, is_set) in [
+            (" --dry-run", self.dry_run),
+            (" --yes", self.yes),
+            (" --force", self.force.force),
+        ] {
             flags += if is_set { flag } else { "" };
         }
         flags + &session.mesh().flags

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 
+use cli_base::client::keys::ForceFlag;
 use cli_base::client::options::duration;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, ErrorKind};
@@ -46,6 +47,8 @@ pub struct Put {
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     ttl: Option<i64>,
     #[command(flatten)]
+    force: ForceFlag,
+    #[command(flatten)]
     guard: ConfigGuard,
 }
 
@@ -83,7 +86,7 @@ impl MeshCommand for Put {
         } else {
             self.if_revision
         };
-        match (write(store, put, expected).await, lease) {
+        match (write(store, put, expected, self.force).await, lease) {
             (Ok(revision), _) => output.show(&PutReport {
                 revision,
                 lease: lease.map(|lease| format!("{:016x}", lease.id)),
@@ -108,9 +111,14 @@ async fn write(
     store: &Client,
     put: PutRequest,
     expected: Option<i64>,
+    force: ForceFlag,
 ) -> Result<i64, CommandError> {
     let Some(expected) = expected else {
-        return Ok(store.put(put).await?.header.map_or(0, |it| it.revision));
+        return Ok(force
+            .put(store, put)
+            .await?
+            .header
+            .map_or(0, |it| it.revision));
     };
     let key = escape::line(&put.key);
     let txn = TxnRequest {
@@ -118,7 +126,7 @@ async fn write(
         failure: vec![request::get(&put.key)],
         success: vec![request::put(put)],
     };
-    let response = store.txn(txn).await?;
+    let response = force.txn(store, txn).await?;
     if response.succeeded {
         return Ok(response.header.map_or(0, |it| it.revision));
     }

@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use cli_base::client::keys::ForceFlag;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Output, Report, escape};
@@ -49,11 +50,13 @@ pub struct Import {
     /// Check everything and list the keys that would be written, without writing them
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    force: ForceFlag,
 }
 
 impl MeshCommand for Import {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let writer = Writer::new(session.store());
+        let writer = Writer::new(session.store(), self.force);
         let (changes, report) = self.plan(&writer).await.map_err(|mut error| {
             error.message += "; nothing was written";
             error
@@ -99,6 +102,7 @@ impl Import {
             )?;
         }
         writer.check(&changes).await?;
+        writer.check_documents(&changes).await?;
         let created = changes.iter().filter(|it| it.revision == 0).count();
         let report = ImportReport {
             dry_run: self.dry_run,

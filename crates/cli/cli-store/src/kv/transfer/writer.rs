@@ -5,10 +5,12 @@
 
 use std::cell::Cell;
 
+use cli_base::client::keys::{self, ForceFlag, Prediction};
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::escape;
 use store_api::errors;
 use store_api::etcdserverpb::{PutRequest, TxnRequest, TxnResponse};
+use store_api::keyspb::{CommitRequest, Write};
 use store_api::mvccpb::KeyValue;
 use store_api::verdict::KEY_POLICY_REFUSED;
 use store_client::{Client, ClientError};
@@ -20,6 +22,9 @@ use crate::kv::keys::request::{self, retry};
 const BATCH_KEYS_MAX: usize = 128;
 /// Keys and values of a batch with more than one key.
 const BATCH_BYTES_MAX: usize = 512 << 10;
+/// The limits of one preview.
+const PREVIEW_KEYS_MAX: usize = 10_000;
+const PREVIEW_BYTES_MAX: usize = 8 << 20;
 
 /// An entry, and the state of its key in the store.
 pub(super) struct Change {
@@ -51,15 +56,17 @@ impl Change {
 
 pub(super) struct Writer<'a> {
     store: &'a Client,
+    force: ForceFlag,
     batch_keys: Cell<usize>,
     /// How many keys were sent without a response, and so may have been written.
     unconfirmed: Cell<usize>,
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(store: &'a Client) -> Self {
+    pub(super) fn new(store: &'a Client, force: ForceFlag) -> Self {
         Self {
             store,
+            force,
             batch_keys: Cell::new(BATCH_KEYS_MAX),
             unconfirmed: Cell::new(0),
         }
@@ -129,6 +136,39 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
+    /// Has the store check that the sorted `changes` keep the documents of Services readable. It sees
+    /// as many at once as a preview holds, so a larger import can still be refused at a write.
+    pub(super) async fn check_documents(&self, mut changes: &[Change]) -> Result<(), CommandError> {
+        let (Some(first), Some(last), false) = (changes.first(), changes.last(), self.force.force)
+        else {
+            return Ok(());
+        };
+        let (first, last) = (&first.entry.key, &last.entry.key);
+        let shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+        // The caller may be allowed to read only parts of that prefix.
+        let described = keys::describe(self.store, &first[..shared]).await;
+        if described.is_ok_and(|it| !it.has_service) {
+            return Ok(());
+        }
+        while !changes.is_empty() {
+            let part = first_part(changes, PREVIEW_KEYS_MAX, PREVIEW_BYTES_MAX);
+            let write = |it: &Change| Write {
+                key: it.entry.key.clone(),
+                value: Some(it.entry.value.clone()),
+                mod_revision: it.revision,
+            };
+            let request = CommitRequest {
+                writes: part.iter().map(write).collect(),
+                ..Default::default()
+            };
+            if let Prediction::Refused(message) = keys::predict(self.store, &request).await? {
+                return Err(CommandError::new(ErrorKind::Refused, message));
+            }
+            changes = &changes[part.len()..];
+        }
+        Ok(())
+    }
+
     fn check_failed(&self, changes: &[Change], error: ClientError) -> CommandError {
         let mut error = without_advice_to_read(error);
         if error.kind == ErrorKind::OutcomeUnknown {
@@ -180,7 +220,8 @@ impl<'a> Writer<'a> {
         };
         let (_, response) = self.send(one, guard).await?;
         if response.succeeded {
-            self.track(1, self.store.put(one[0].put())).await?;
+            self.track(1, self.force.put(self.store, one[0].put()))
+                .await?;
         }
         Ok((one, response))
     }
@@ -193,7 +234,8 @@ impl<'a> Writer<'a> {
     ) -> Result<(&'c [Change], TxnResponse), ClientError> {
         loop {
             let batch = self.batch(changes);
-            match retry(|| self.track(batch.len(), Box::pin(self.store.txn(txn(batch))))).await {
+            let attempt = || self.track(batch.len(), self.force.txn(self.store, txn(batch)));
+            match retry(attempt).await {
                 Err(error) if exceeds_limit(&error) && batch.len() > 1 => {
                     self.batch_keys.set(batch.len() / 2);
                 }
@@ -217,16 +259,18 @@ impl<'a> Writer<'a> {
     }
 
     fn batch<'c>(&self, changes: &'c [Change]) -> &'c [Change] {
-        let mut bytes = 0;
-        let fitting = changes
-            .iter()
-            .take(self.batch_keys.get())
-            .take_while(|change| {
-                bytes += change.bytes();
-                bytes <= BATCH_BYTES_MAX
-            });
-        &changes[..fitting.count().max(1)]
+        first_part(changes, self.batch_keys.get(), BATCH_BYTES_MAX)
     }
+}
+
+/// As many of the first changes as fit the limits, but at least one.
+fn first_part(changes: &[Change], keys_max: usize, bytes_max: usize) -> &[Change] {
+    let mut bytes = 0;
+    let fitting = changes.iter().take(keys_max).take_while(|change| {
+        bytes += change.bytes();
+        bytes <= bytes_max
+    });
+    &changes[..fitting.count().max(1)]
 }
 
 fn read(batch: &[Change]) -> TxnRequest {

@@ -12,12 +12,13 @@ use key_document::Encoding;
 use lifecycle::block_in_place;
 use parking_lot::Mutex;
 use rpc::HeldMemory;
-use store_mvcc::{Image, KeyRange, RangeOp, SCAN_BUDGET, SharedKeyValue, printable};
+use store_mvcc::{Image, KeyRange, RangeOp, SCAN_BUDGET, SharedKeyValue};
 use tonic::Status;
 
 use super::error::{Refusal, refuse};
 use super::request::{is_prefix, range_of};
 use super::tag::{self, Tags};
+use crate::document::{Defect, Document, size_of_key};
 use crate::limits::{JSON_OFFLOAD_BYTES, KEY_DOCUMENT_BYTES_MAX};
 use crate::request::offload;
 use crate::request::response::command_error;
@@ -28,7 +29,8 @@ pub(super) const JSON: &str = "application/json";
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Selection {
     pub(super) key: Bytes,
-    pub(super) encoding: Encoding,
+    /// Without it, the key policies decide for a prefix, and a single key is returned as it is.
+    pub(super) encoding: Option<Encoding>,
 }
 
 /// The response for one state of the keys.
@@ -56,7 +58,7 @@ pub(crate) struct Cache(Arc<Mutex<HashMap<Selection, Weak<Entry>>>>);
 /// Lasts as long as a request for its selection is open.
 pub(super) struct Entry {
     cache: Cache,
-    selection: Selection,
+    pub(super) selection: Selection,
     pub(super) range: KeyRange,
     pub(super) latest: tokio::sync::Mutex<Option<Latest>>,
 }
@@ -68,6 +70,8 @@ pub(super) struct Latest {
     /// The newest revision for which `content` is known to hold.
     revision: i64,
     keys: usize,
+    /// `None` for a single key.
+    document: Option<Document>,
     content: Content,
 }
 
@@ -131,7 +135,8 @@ impl Drop for Entry {
 }
 
 impl Entry {
-    /// Brings `latest` up to `image`. It keeps its rendering if its keys are unchanged.
+    /// Brings `latest` up to `image`. It keeps its rendering if its keys and their
+    /// encodings are unchanged.
     pub(super) fn refresh<'a>(
         &self,
         latest: &'a mut Option<Latest>,
@@ -141,9 +146,11 @@ impl Entry {
         let readable = image.check_readable(&self.range);
         readable.map_err(|error| command_error(&error))?;
         let revision = image.revision();
-        let unchanged = latest
-            .take()
-            .filter(|it| it.epoch == epoch && self.is_unchanged(it, image));
+        let Selection { key, encoding } = &self.selection;
+        let document = is_prefix(key).then(|| Document::new(image, key, *encoding));
+        let unchanged = latest.take().filter(|it| {
+            it.epoch == epoch && it.document == document && self.is_unchanged(it, image)
+        });
         if let Some(unchanged) = unchanged {
             return Ok(latest.insert(Latest {
                 revision,
@@ -152,15 +159,9 @@ impl Entry {
         }
         let found = offload::range(image, &RangeOp::new(self.range.clone()));
         let kvs = found.map_err(|error| command_error(&error))?.kvs;
-        let (keys, bytes) = (
-            kvs.len(),
-            kvs.iter().map(|it| it.key().len() + it.value().len()).sum(),
-        );
+        let (keys, bytes) = (kvs.len(), kvs.iter().map(size_of_key).sum());
         let content = if bytes > KEY_DOCUMENT_BYTES_MAX {
-            Content::Rendered(Err(refuse(Refusal::Document(format!(
-                "the prefix holds over {} MiB; read a longer prefix, or use `skein kv export`",
-                KEY_DOCUMENT_BYTES_MAX >> 20
-            )))))
+            Content::Rendered(Err(refuse(Refusal::Document(Defect::TooLarge))))
         } else {
             let _memory = HeldMemory::charge(size_of_val(&kvs[..]));
             Content::Unrendered {
@@ -173,18 +174,23 @@ impl Entry {
             epoch,
             revision,
             keys,
+            document,
             content,
         }))
     }
 
     /// The rendering of `latest`, which is made only once.
     pub(super) fn render(&self, latest: &mut Latest) -> Result<Arc<Rendering>, Status> {
+        let render = |kvs| match &latest.document {
+            Some(document) => render_document(document, kvs),
+            None => self.selection.render_key(kvs),
+        };
         let result = match &latest.content {
             Content::Rendered(result) => return result.clone(),
             Content::Unrendered { kvs, bytes, .. } if *bytes >= JSON_OFFLOAD_BYTES => {
-                block_in_place(|| self.selection.render(kvs))
+                block_in_place(|| render(kvs))
             }
-            Content::Unrendered { kvs, .. } => self.selection.render(kvs),
+            Content::Unrendered { kvs, .. } => render(kvs),
         };
         let result = result.map(Arc::new);
         latest.content = Content::Rendered(result.clone());
@@ -213,17 +219,20 @@ impl Entry {
     }
 }
 
+fn render_document(document: &Document, kvs: &[SharedKeyValue]) -> Result<Rendering, Status> {
+    let text = document.render(kvs);
+    let text = text.map_err(|defect| refuse(Refusal::Document(defect)))?;
+    let body = Bytes::from((text + "\n").into_bytes().into_boxed_slice());
+    Ok(Rendering {
+        tag: tag::of_document(&body),
+        content_type: Some(JSON),
+        _memory: HeldMemory::charge(body.len()),
+        body,
+    })
+}
+
 impl Selection {
-    fn render(&self, kvs: &[SharedKeyValue]) -> Result<Rendering, Status> {
-        if is_prefix(&self.key) {
-            let body = self.document(kvs)?;
-            return Ok(Rendering {
-                tag: tag::of_document(&body),
-                content_type: Some(JSON),
-                _memory: HeldMemory::charge(body.len()),
-                body,
-            });
-        }
+    fn render_key(&self, kvs: &[SharedKeyValue]) -> Result<Rendering, Status> {
         let kv = kvs.first();
         Ok(Rendering {
             tag: tag::of_key(kv),
@@ -234,26 +243,11 @@ impl Selection {
         })
     }
 
-    fn document(&self, kvs: &[SharedKeyValue]) -> Result<Bytes, Status> {
-        let (prefix, encoding) = (&self.key, self.encoding);
-        let included = kvs
-            .iter()
-            .filter(|it| encoding.includes(it.key(), it.value(), it.lease));
-        let keys = included.map(|it| (&it.key()[prefix.len()..], it.value()));
-        let document = key_document::render(keys, encoding).map_err(|error| {
-            let key = printable(&[prefix, error.key().as_bytes()].concat());
-            refuse(Refusal::Document(format!("`{key}`: {error}")))
-        })?;
-        Ok(Bytes::from(
-            (document + "\n").into_bytes().into_boxed_slice(),
-        ))
-    }
-
     fn content_type(&self, kv: &SharedKeyValue) -> Result<&'static str, Status> {
-        match self.encoding {
+        match self.encoding.unwrap_or_default() {
             Encoding::Json => key_document::check_json(kv.value())
                 .map(|()| JSON)
-                .map_err(|problem| refuse(Refusal::Document(problem))),
+                .map_err(|problem| refuse(Refusal::Value(problem))),
             Encoding::Text if str::from_utf8(kv.value()).is_ok() => Ok("text/plain; charset=utf-8"),
             Encoding::Text => Ok("application/octet-stream"),
         }
@@ -269,7 +263,7 @@ mod tests {
     fn selection() -> Selection {
         Selection {
             key: "a/".into(),
-            encoding: Encoding::Text,
+            encoding: None,
         }
     }
 

@@ -4,15 +4,18 @@ use std::sync::Arc;
 
 use http::{HeaderValue, Response, StatusCode, header};
 use serde_json::json;
-use store_api::verdict::PROPOSED_KEY;
+use store_api::verdict::{DOCUMENT_REFUSED, PROPOSED_KEY};
 use store_api::{errors, write_id};
+use store_mvcc::{Caller, printable};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::document::Defect;
 use crate::gateway::error::{http_status, json_response};
 
 /// Marks the one error after which a write with an id is certain never to be applied.
 const CANCELLED: &str = "skein-write-cancelled";
+const CHALLENGE: &str = r#"Basic realm="skein", charset="UTF-8""#;
 
 /// The errors for which gRPC has no code. Each is the source of a [`Status`].
 #[derive(Debug, thiserror::Error)]
@@ -25,8 +28,12 @@ pub(super) enum Refusal {
     WriteToPrefix,
     #[error("the key does not meet the condition; read it again, and repeat with its new ETag")]
     Condition,
+    #[error("the body is encoded; send the value as it is, without `Content-Encoding`")]
+    ContentEncoding,
     #[error("{0}")]
-    Document(String),
+    Value(String),
+    #[error(transparent)]
+    Document(Defect),
 }
 
 pub(super) fn refuse(refusal: Refusal) -> Status {
@@ -35,10 +42,31 @@ pub(super) fn refuse(refusal: Refusal) -> Status {
     status
 }
 
+pub(super) fn refusal_of(status: &Status) -> Option<&Refusal> {
+    std::error::Error::source(status)?.downcast_ref()
+}
+
+/// Adds the user and the key to etcd's denial, whose text is fixed only for etcd's clients.
+pub(super) fn explain_denial(status: Status, caller: &Caller, verb: &str, key: &[u8]) -> Status {
+    let Caller::User { name, .. } = caller else {
+        return status;
+    };
+    if status.message() != errors::permission_denied().message() {
+        return status;
+    }
+    let message = format!(
+        "{}: the user `{name}` may not {verb} `{}`; check the key, whose leading slash a client may \
+         have removed, or ask an administrator for access: see `skein role grant-permission`",
+        status.message(),
+        printable(key)
+    );
+    Status::with_metadata(status.code(), message, status.metadata().clone())
+}
+
 /// The response to a failed request for keys. It carries `status` as an extension, for outer
 /// handlers.
 pub fn key_error(status: &Status) -> Response<Body> {
-    let refusal = std::error::Error::source(status).and_then(|it| it.downcast_ref());
+    let refusal = refusal_of(status);
     let http = refusal.map_or_else(|| status_of(status), status_of_refusal);
     // By convention, Skein's own messages end with their remedy.
     let own = status.message().rsplit_once("; ");
@@ -55,9 +83,10 @@ pub fn key_error(status: &Status) -> Response<Body> {
     match refusal {
         Some(Refusal::Method) => headers.insert(header::ALLOW, text("GET, HEAD, PUT, DELETE")),
         Some(Refusal::WriteToPrefix) => headers.insert(header::ALLOW, text("GET, HEAD")),
+        Some(Refusal::ContentEncoding) => headers.insert(header::ACCEPT_ENCODING, text("identity")),
         _ if is(status, write_id::cancelled) => headers.insert(CANCELLED, text("true")),
         _ if http == StatusCode::UNAUTHORIZED => {
-            headers.insert(header::WWW_AUTHENTICATE, text("Basic realm=\"skein\""))
+            headers.insert(header::WWW_AUTHENTICATE, text(CHALLENGE))
         }
         _ => None,
     };
@@ -70,7 +99,8 @@ fn status_of_refusal(refusal: &Refusal) -> StatusCode {
         Refusal::Missing => StatusCode::NOT_FOUND,
         Refusal::Method | Refusal::WriteToPrefix => StatusCode::METHOD_NOT_ALLOWED,
         Refusal::Condition => StatusCode::PRECONDITION_FAILED,
-        Refusal::Document(_) => StatusCode::UNPROCESSABLE_ENTITY,
+        Refusal::ContentEncoding => StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        Refusal::Value(_) | Refusal::Document(_) => StatusCode::UNPROCESSABLE_ENTITY,
     }
 }
 
@@ -82,6 +112,7 @@ fn status_of(status: &Status) -> StatusCode {
         it if is(it, errors::request_too_large) => StatusCode::PAYLOAD_TOO_LARGE,
         it if is(it, errors::no_space) || is_over_max_size => StatusCode::INSUFFICIENT_STORAGE,
         it if is(it, write_id::expired) => StatusCode::GONE,
+        it if it.message().starts_with(DOCUMENT_REFUSED) => StatusCode::UNPROCESSABLE_ENTITY,
         it => http_status(it.code()),
     }
 }

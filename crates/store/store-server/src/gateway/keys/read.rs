@@ -4,6 +4,7 @@
 //! So it needs no history, and a client that repeats it misses no final state.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::request::Parts;
@@ -12,17 +13,20 @@ use http::{HeaderValue, Response, StatusCode, header};
 use rpc::{HeldMemory, Reservation};
 use store_api::errors;
 use store_api::etcdserverpb::RangeRequest;
+use store_mvcc::Caller;
 use store_raft::Member;
 use tokio::time::{Instant, sleep_until};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::cache::{Cache, Entry, Rendering, Selection, SharedBody};
-use super::error::{Refusal, key_error, refuse};
-use super::request::{KeyQuery, range_of};
+use super::error::{Refusal, explain_denial, key_error, refusal_of, refuse};
+use super::request::{KeyQuery, is_forced, range_of};
+use super::slashes;
 use super::tag::Tags;
 use crate::auth::authorizer::{Authorizer, Login};
 use crate::corruption;
+use crate::document::failures::FailedReads;
 use crate::gateway::error::full_response;
 use crate::gateway::renderings::Renderings;
 use crate::limits::{KEY_WAITER_BYTES, Limits};
@@ -31,12 +35,13 @@ use crate::request::deadline::LeaderDeadline;
 use crate::request::response::auth_error;
 use crate::watch::batch::WatchFilter;
 use crate::watch::hub::WatchHub;
+use crate::write::quota::SERVICE_USER_PREFIX;
 
 pub(super) const STALE: &str = "skein-stale";
 /// With it, a node orders the responses of different servers.
 pub(super) const REVISION: &str = "skein-revision";
-/// Corruption blocks a read as it blocks this method.
-const RANGE_PATH: &str = "/etcdserverpb.KV/Range";
+/// A read is counted as this method, and is blocked like it by corruption.
+pub(super) const RANGE_PATH: &str = "/etcdserverpb.KV/Range";
 
 /// Serves reads.
 pub(crate) struct KeyReader {
@@ -46,6 +51,7 @@ pub(crate) struct KeyReader {
     pub(in crate::gateway) renderings: Renderings,
     hub: Arc<WatchHub>,
     cache: Cache,
+    failures: FailedReads,
 }
 
 /// An authenticated read.
@@ -54,8 +60,18 @@ pub(super) struct Read {
     entry: Arc<Entry>,
     query: KeyQuery,
     known: Option<Tags>,
+    is_forced: bool,
     leader_deadline: LeaderDeadline,
     _memory: HeldMemory,
+}
+
+impl Read {
+    /// Whether it follows the keys or is a Service's, which is not how a person browses.
+    fn is_of_program(&self) -> bool {
+        self.known.is_some()
+            || !self.query.wait.is_zero()
+            || matches!(&self.login.caller, Caller::User { name, .. } if name.starts_with(SERVICE_USER_PREFIX))
+    }
 }
 
 /// The keys at one revision.
@@ -71,6 +87,7 @@ impl KeyReader {
         reader: Reader,
         hub: Arc<WatchHub>,
         limits: Limits,
+        failures: FailedReads,
     ) -> Self {
         Self {
             authorizer,
@@ -79,6 +96,7 @@ impl KeyReader {
             hub,
             renderings: Renderings::default(),
             cache: Cache::default(),
+            failures,
         }
     }
 
@@ -108,16 +126,37 @@ impl KeyReader {
             entry: self.cache.entry(Selection { key, encoding }),
             query,
             known,
+            is_forced: is_forced(&head.headers),
             leader_deadline: LeaderDeadline::of_headers(&head.headers, &self.limits),
             _memory: HeldMemory::charge(bytes),
         }
     }
 
-    pub(super) async fn serve(&self, read: &Read) -> Result<Response<Body>, Status> {
+    /// Adds the time that the request spends waiting for a change to `waited`.
+    pub(super) async fn serve(
+        &self,
+        read: &Read,
+        waited: &mut Duration,
+    ) -> Result<Response<Body>, Status> {
+        self.read_or_wait(read, waited).await.map_err(|status| {
+            let Selection { key, encoding } = &read.entry.selection;
+            if let Some(Refusal::Document(defect)) = refusal_of(&status) {
+                (self.failures).record(key, *encoding, defect, read.is_of_program());
+            }
+            explain_denial(status, &read.login.caller, "read", key)
+        })
+    }
+
+    async fn read_or_wait(
+        &self,
+        read: &Read,
+        waited: &mut Duration,
+    ) -> Result<Response<Body>, Status> {
         let end = Instant::now() + read.query.wait;
         let mut is_stale = Box::pin(self.catch_up(read, read.leader_deadline)).await?;
         let mut is_final = read.query.wait.is_zero();
         let (mut auth_versions, mut leaderless) = (self.hub.auth_versions(), self.hub.leaderless());
+        let mut json_prefixes = self.hub.json_prefixes();
         let filter = WatchFilter {
             range: read.entry.range.clone(),
             puts: true,
@@ -132,16 +171,19 @@ impl KeyReader {
                 return Ok(respond(current, is_known, is_stale));
             }
             drop(current);
-            let _counted = self.hub.count_watcher();
-            is_final = tokio::select! {
+            let (_counted, began) = (self.hub.count_watcher(), Instant::now());
+            let woken = tokio::select! {
                 biased;
-                () = sleep_until(end) => true,
-                woken = self.hub.wait_after(&filter, revision) => woken.map(|()| false)?,
-                Ok(()) = auth_versions.changed() => false,
+                () = sleep_until(end) => Ok(true),
+                woken = self.hub.wait_after(&filter, revision) => woken.map(|()| false),
+                Ok(()) = auth_versions.changed() => Ok(false),
+                Ok(()) = json_prefixes.changed() => Ok(false),
                 // The client may find the change on another server.
-                true = async { leaderless.wait_for(|it| *it).await.is_ok() }, if !is_stale => true,
-                refusal = rpc::wait_until_refused() => return Err(refusal),
+                true = async { leaderless.wait_for(|it| *it).await.is_ok() }, if !is_stale => Ok(true),
+                refusal = rpc::wait_until_refused() => Err(refusal),
             };
+            *waited += began.elapsed();
+            is_final = woken?;
             // This server's silence does not show that nothing has changed.
             if is_final || is_stale {
                 let deadline = LeaderDeadline::internal(&self.limits);
@@ -183,6 +225,9 @@ impl KeyReader {
                 }
                 let authorized = image.auth().check_read(&read.login.caller, &entry.range);
                 authorized.map_err(auth_error)?;
+                if !read.is_forced {
+                    slashes::check(&image, &read.login.caller, &entry.selection.key)?;
+                }
                 (image.revision(), entry.refresh(&mut locked, &image, epoch)?)
             };
             if read.known.is_some() {

@@ -17,6 +17,9 @@ use crate::limits::KEY_WAIT_MAX;
 /// The rest of a path that starts with this is a key.
 pub const KEYS_PATH: &str = "/v1/keys/";
 
+/// With the value `true`, turns off the checks for likely mistakes.
+const FORCE: &str = "skein-force";
+
 /// Whether `path` addresses keys over plain HTTP.
 pub fn is_key_path(path: &str) -> bool {
     path.starts_with(KEYS_PATH) || path == KEYS_PATH.trim_end_matches('/')
@@ -29,8 +32,8 @@ pub struct KeyQuery {
     pub wait: Duration,
     /// Whether a server without a quorum may return its last state.
     pub allows_stale: bool,
-    /// How stored values appear in a document.
-    pub encoding: Encoding,
+    /// How stored values appear in a document. Without it, the key policies decide.
+    pub encoding: Option<Encoding>,
 }
 
 impl KeyQuery {
@@ -51,14 +54,14 @@ impl KeyQuery {
             if !is_valid {
                 return Err(Status::invalid_argument(format!(
                     "skein: the parameter `{pair:.64}` is unknown, repeated or malformed; the \
-                     parameters are wait=60s (in ms, s or m), values=json and stale=true"
+                     parameters are wait=30s (in ms, s or m), values=json and stale=true"
                 )));
             }
         }
         Ok(Self {
             wait: wait.unwrap_or_default().min(KEY_WAIT_MAX),
             allows_stale: allows_stale.unwrap_or_default(),
-            encoding: encoding.unwrap_or_default(),
+            encoding,
         })
     }
 }
@@ -104,6 +107,11 @@ pub(super) enum Condition {
 impl KeyRequest {
     pub(super) fn parse(head: &Parts) -> Result<Self, Status> {
         let key = decode_key(head.uri.path())?;
+        if head.headers.get_all(FORCE).iter().any(|it| it != "true") {
+            return Err(invalid(
+                "`Skein-Force` is malformed; send `true`, or remove the header",
+            ));
+        }
         let action = match head.method {
             Method::GET | Method::HEAD if head.headers.contains_key(header::IF_MATCH) => {
                 return Err(invalid("a read takes no `If-Match`; use `If-None-Match`"));
@@ -118,6 +126,15 @@ impl KeyRequest {
                     "a write takes no parameters, and stores its body as it is; remove the query",
                 ));
             }
+            // RFC 9110, 14.5.
+            Method::PUT if head.headers.contains_key(header::CONTENT_RANGE) => {
+                return Err(invalid(
+                    "a write replaces the whole value; send all of it, without `Content-Range`",
+                ));
+            }
+            Method::PUT if is_encoded(&head.headers) => {
+                return Err(error::refuse(Refusal::ContentEncoding));
+            }
             Method::PUT | Method::DELETE => Action::Write(WriteAction {
                 deletes: head.method == Method::DELETE,
                 condition: condition(&head.headers)?,
@@ -126,6 +143,15 @@ impl KeyRequest {
         };
         Ok(Self { key, action })
     }
+}
+
+pub(super) fn is_forced(headers: &HeaderMap) -> bool {
+    headers.contains_key(FORCE)
+}
+
+fn is_encoded(headers: &HeaderMap) -> bool {
+    let mut codings = headers.get_all(header::CONTENT_ENCODING).iter();
+    codings.any(|it| !it.is_empty() && !it.as_bytes().eq_ignore_ascii_case(b"identity"))
 }
 
 pub(super) fn is_prefix(key: &[u8]) -> bool {

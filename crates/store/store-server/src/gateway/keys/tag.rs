@@ -40,7 +40,8 @@ pub(super) enum Tags {
 }
 
 impl Tags {
-    /// `None` without the header. A weak tag matches only in `If-None-Match`.
+    /// `None` without the header. Contrary to RFC 9110, a weak tag also matches in `If-Match`: every
+    /// tag is sent strong, and still names exactly one write after a compressing proxy has marked it.
     pub(super) fn parse(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Self>, Status> {
         if !headers.contains_key(name) {
             return Ok(None);
@@ -62,8 +63,7 @@ impl Tags {
             let strong = tag.strip_prefix("W/").unwrap_or(tag);
             let inner = strong.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
             inner.filter(|it| !it.contains('"')).ok_or_else(malformed)?;
-            let is_weak_match = name == http::header::IF_NONE_MATCH;
-            Ok(if is_weak_match { strong } else { tag }.to_owned())
+            Ok(strong.to_owned())
         };
         let tags: Result<_, Status> = tags.into_iter().map(parse).collect();
         Ok(Some(Self::Listed(tags?)))

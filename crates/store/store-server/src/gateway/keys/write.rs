@@ -6,12 +6,14 @@
 use bytes::Bytes;
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use model::{RESERVED_PREFIX, SERVICE_KEYS_PREFIX};
 use rpc::InProcess;
 use store_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use store_api::etcdserverpb::request_op::Request as Op;
+use store_api::verdict::CHECK_DOCUMENTS_KEY;
 use store_api::{errors, etcdserverpb as pb, write_id};
+use store_mvcc::Caller;
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::metadata::MetadataMap;
@@ -20,7 +22,8 @@ use tonic_prost::ProstCodec;
 
 use super::error::{Refusal, refuse};
 use super::read::KeyReader;
-use super::request::{Condition, WriteAction};
+use super::request::{Condition, WriteAction, is_forced};
+use super::slashes;
 use super::tag::{self, Tags};
 use crate::gateway::body;
 use crate::request::deadline::LeaderDeadline;
@@ -41,6 +44,7 @@ pub(super) struct Write {
 pub(super) async fn prepare(
     keys: &KeyReader,
     head: &Parts,
+    caller: &Caller,
     body: Body,
     key: Bytes,
     action: WriteAction,
@@ -49,13 +53,20 @@ pub(super) async fn prepare(
     if value.len() > keys.limits.request_bytes {
         return Err(errors::request_too_large());
     }
+    let deadline = LeaderDeadline::of_headers(&head.headers, &keys.limits);
+    // A write with an id may be a repetition, which must get the first response.
+    let is_literal = is_forced(&head.headers) || head.headers.contains_key(write_id::ID_KEY);
+    let check_slashes = |image: &_| slashes::check(image, caller, &key);
+    if !is_literal && keys.authorizer.store().check_image(check_slashes).is_err() {
+        // This server may lag.
+        keys.reader.read(deadline, check_slashes).await??;
+    }
     let mut txn = txn(key.clone(), &action, value.clone());
     let expected = match &action.condition {
         None => None,
         Some(Condition::Missing) => Some((CompareResult::Equal, 0)),
         Some(Condition::Matches(Tags::Any)) => Some((CompareResult::Greater, 0)),
         Some(Condition::Matches(tags)) => {
-            let deadline = LeaderDeadline::of_headers(&head.headers, &keys.limits);
             let image = keys.reader.linearizable(deadline).await?;
             let kv = image.get(&key);
             let revision = match tags.matches(&tag::of_key(kv)) {
@@ -110,6 +121,9 @@ impl Write {
             if let Some(value) = head.headers.get(name) {
                 metadata.insert(name, value.clone());
             }
+        }
+        if !is_forced(&head.headers) {
+            metadata.insert(CHECK_DOCUMENTS_KEY, HeaderValue::from_static("true"));
         }
         let metadata = MetadataMap::from_headers(metadata);
         let request = Request::from_parts(metadata, head.extensions, self.txn);

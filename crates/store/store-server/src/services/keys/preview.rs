@@ -6,11 +6,13 @@ use store_mvcc::{Caller, Command, Image, KeyRange, KeysOp, Proposal};
 use tonic::{Code, Status};
 
 use super::commit;
-use crate::document::Encodings;
+use crate::document::Document;
+use crate::document::guard::{DocumentGuard, Hidden};
 use crate::request::response::auth_error;
 use crate::write::{TxnLimit, Writer};
 
 pub(super) fn describe(
+    guard: &DocumentGuard,
     image: &Image,
     caller: &Caller,
     prefix: &Bytes,
@@ -19,14 +21,15 @@ pub(super) fn describe(
     let authorized = image.auth().check_read(caller, &range);
     authorized.map_err(auth_error)?;
     Ok(pb::DescribeResponse {
-        json_prefixes: Encodings::declared(image, prefix).json_prefixes,
-        ..Default::default()
+        json_prefixes: Document::new(image, prefix, None).json_prefixes,
+        has_service: guard.overlaps(image, prefix),
     })
 }
 
 /// Blocks.
 pub(super) fn check(
     writer: &Writer,
+    guard: &DocumentGuard,
     image: &Image,
     caller: &Caller,
     request: &pb::CommitRequest,
@@ -40,6 +43,9 @@ pub(super) fn check(
             ..Proposal::new(Command::Txn(txn))
         };
         writer.validate(&proposal, TxnLimit::Internal)?;
+        if !request.force {
+            guard.check(image, caller, &proposal.command, Hidden::Skip)?;
+        }
         let policies = writer.policies();
         policies.check_blocking(image, &proposal.command, |policy| {
             // Even a bare yes or no would reveal the size of the other keys, by bisection.

@@ -1,5 +1,7 @@
 //! A raw HTTP client, with one connection for each request.
 
+use std::fmt::Debug;
+use std::str::FromStr;
 use std::time::Duration;
 
 use model::KEY_POLICY_PREFIX;
@@ -119,12 +121,16 @@ pub(super) async fn wait(node: &Node, key: &str, headers: &str) -> Pending {
 }
 
 pub(super) fn waiters(node: &Node) -> usize {
+    metric(node, "etcd_debugging_mvcc_watcher_total")
+}
+
+/// The value of the series that starts with `name`.
+pub(super) fn metric<T: FromStr<Err: Debug>>(node: &Node, name: &str) -> T {
     let (mut registry, mut page) = (Registry::default(), String::new());
     node.server.register(&mut registry);
     prometheus_client::encoding::text::encode(&mut page, &registry).unwrap();
-    let mut lines = page.lines();
-    let count = lines.find_map(|it| it.strip_prefix("etcd_debugging_mvcc_watcher_total "));
-    count.unwrap().parse().unwrap()
+    let line = page.lines().find(|it| it.starts_with(name)).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
 pub(super) async fn set_policy(node: &Node, policy: Value) {
