@@ -119,4 +119,12 @@ fn only_an_author_with_the_permission_sets_or_widens_a_prefix() {
     let stored = mesh.skein(&["get", key, "--user", "team:pw"]).ok().stdout;
     assert!(stored.contains("bank/rates/"), "{stored}");
     mesh.skein(&words("config rollback --user root:pw")).ok();
+
+    // The team may steer a roll-out of its namespace, but that does not undo a revocation.
+    let revoked = "{kind: Service, namespace: team, name: app}";
+    mesh.try_apply(revoked, &words("--confirm-within 1h --user root:pw"))
+        .ok();
+    let abort = mesh.skein(&words("rollout abort --user team:pw"));
+    assert!(abort.stderr.contains("`bank/`"), "{}", abort.stderr);
+    mesh.skein(&words("rollout abort --user root:pw")).ok();
 }
