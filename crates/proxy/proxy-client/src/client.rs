@@ -102,8 +102,12 @@ impl Client {
         let request = self.prepare(request, &origin)?;
         let pool = self.pool(origin);
         let call = Box::pin(call(&pool, request, limits.body_bytes_max));
+        let start = tokio::time::Instant::now();
         let result = tokio::time::timeout(limits.timeout, call).await;
-        result.unwrap_or(Err(Error::Timeout))
+        result.unwrap_or_else(|_| {
+            pool.record_timeout(start);
+            Err(Error::Timeout)
+        })
     }
 
     fn pool(&self, origin: Origin) -> Arc<Pool> {

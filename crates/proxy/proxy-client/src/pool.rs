@@ -28,6 +28,8 @@ pub(crate) struct Pool {
     in_flight: Semaphore,
     /// The most recently used one is last.
     idle: Mutex<Vec<Idle>>,
+    /// When a call last got a whole response.
+    last_response: Mutex<Option<Instant>>,
     /// Locked while connecting, so that concurrent calls wait for the same connection.
     shared: tokio::sync::Mutex<Option<Shared>>,
 }
@@ -41,7 +43,10 @@ struct Shared {
     sender: http2::SendRequest<Full<Bytes>>,
     /// Distinguishes a lost connection from the one that another call has replaced it with.
     generation: u64,
+    opened: Instant,
     last_used: Instant,
+    /// It takes no further calls.
+    is_retired: bool,
 }
 
 /// A connection that a call is using.
@@ -79,6 +84,7 @@ impl Pool {
             http2,
             in_flight: Semaphore::new(IN_FLIGHT_MAX),
             idle: Mutex::default(),
+            last_response: Mutex::default(),
             shared: tokio::sync::Mutex::default(),
         }
     }
@@ -121,12 +127,28 @@ impl Pool {
 
     /// Keeps a connection whose response has been read to its end.
     pub(crate) fn release(&self, connection: Connection) {
+        *self.last_response.lock() = Some(Instant::now());
         if let Sender::Http1(sender) = connection.sender {
             let mut idle = self.idle();
             if idle.len() < IDLE_MAX {
                 let since = Instant::now();
                 idle.push(Idle { sender, since });
             }
+        }
+    }
+
+    /// Notes that a call which began at `start` has timed out. If no other call has got a response
+    /// meanwhile, the address may be silent, and a new connection can reach another one.
+    pub(crate) fn record_timeout(&self, start: Instant) {
+        if self.last_response.lock().is_some_and(|it| it > start) {
+            return;
+        }
+        self.idle().clear();
+        // While it is locked, a call is already connecting.
+        if let Ok(mut slot) = self.shared.try_lock()
+            && let Some(shared) = slot.as_mut().filter(|it| it.opened <= start)
+        {
+            shared.is_retired = true;
         }
     }
 
@@ -151,6 +173,7 @@ impl Pool {
         let now = Instant::now();
         let is_usable = |shared: &Shared| {
             Some(shared.generation) != lost
+                && !shared.is_retired
                 && !shared.sender.is_closed()
                 && now - shared.last_used < IDLE_TIMEOUT
         };
@@ -160,7 +183,9 @@ impl Pool {
             *slot = Some(Shared {
                 sender: self.connector.http2().await?,
                 generation,
+                opened: now,
                 last_used: now,
+                is_retired: false,
             });
         }
         let shared = slot.as_mut().expect("it is usable or was just opened");

@@ -356,3 +356,54 @@ async fn rejects_an_unreadable_ca_and_a_relative_uri() {
     let error = post(&client(false, None), "/keys").await.unwrap_err();
     assert!(error.to_string().contains("http or https URL"), "{error}");
 }
+
+#[tokio::test]
+async fn a_silent_connection_costs_one_call() {
+    for http2 in [false, true] {
+        let (silence, is_silent) = tokio::sync::watch::channel(false);
+        let server = Server::start(move |mut socket, number| {
+            let mut is_silent = is_silent.clone();
+            async move {
+                let (mut near, far) = tokio::io::duplex(1 << 16);
+                tokio::spawn(serve(far));
+                tokio::select! {
+                    biased;
+                    true = async { is_silent.wait_for(|it| *it).await.is_ok() }, if number == 0 => {
+                        pending().await
+                    }
+                    _ = tokio::io::copy_bidirectional(&mut socket, &mut near) => {}
+                }
+            }
+        });
+        let (server, client) = (server.await, client(http2, None));
+        let url = server.url("http", "/");
+        post(&client, &url).await.unwrap();
+        silence.send_replace(true);
+        let timeout = Duration::from_millis(20);
+        let result = client.send(request(&url, ""), Limits { timeout, ..LIMITS });
+        assert_eq!(result.await.unwrap_err(), Error::Timeout);
+        // Pings would end the silent connection only after this time.
+        let timeout = Duration::from_secs(10);
+        let result = client.send(request(&url, ""), Limits { timeout, ..LIMITS });
+        result.await.unwrap();
+        assert_eq!(server.connections(), 2);
+    }
+}
+
+#[tokio::test]
+async fn one_slow_call_leaves_a_working_connection_in_use() {
+    let (server, client) = (Server::plain().await, client(true, None));
+    let url = server.url("http", "/");
+    post(&client, &url).await.unwrap();
+    let timeout = Duration::from_secs(30);
+    let hanging = request(&server.url("http", "/hang"), "");
+    let (slow, ()) = tokio::join!(client.send(hanging, Limits { timeout, ..LIMITS }), async {
+        post(&client, &url).await.unwrap();
+        tokio::time::pause();
+        tokio::time::advance(timeout).await;
+        tokio::time::resume();
+    });
+    assert_eq!(slow.unwrap_err(), Error::Timeout);
+    post(&client, &url).await.unwrap();
+    assert_eq!(server.connections(), 1);
+}
