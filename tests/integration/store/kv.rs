@@ -1,5 +1,7 @@
 //! Reads, writes and watches through every node, and under node failures.
 
+mod apply;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
