@@ -143,4 +143,11 @@ fn json_is_declared_only_once_the_stored_values_are_json() {
         .ok();
     mesh.apply(POLICY);
     assert_eq!(document(&mesh), json!({ "db": "secret", "new": false }));
+
+    // As text, this string would come back as a boolean.
+    let parent = ["kv", "apply", "-f-", "--prefix=/"];
+    mesh.apply(&POLICY.replace("shop/", "/shop/"));
+    let refused = mesh.skein_with_input(&parent, b"shop: {new: 'true'}");
+    assert!(refused.exits(REFUSED).stderr.contains("/shop/new"));
+    mesh.skein_with_input(&parent, b"motd: hello").ok();
 }

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cli_base::client::keys::encoding;
+use cli_base::client::keys::describe;
 use cli_base::client::session::Session;
 use cli_base::error::{CommandError, ErrorKind};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use key_document::Encoding;
 use minijinja::Value;
 use store_api::etcdserverpb::{MemberListRequest, RangeRequest};
 use store_api::mvccpb::KeyValue;
@@ -129,11 +128,11 @@ impl<'a> Inputs<'a> {
             },
             Source::Prefix(name) => {
                 let kvs = self.range(name, true).await?;
-                let mut declared = Encoding::default();
+                let mut declared = Vec::new();
                 if kvs.iter().any(prefix::depends_on_encoding) {
-                    declared = encoding(self.store(), name.as_bytes()).await?;
+                    declared = describe(self.store(), name.as_bytes()).await?.json_prefixes;
                 }
-                prefix::flat(name, &kvs, declared)?
+                prefix::flat(name, &kvs, &declared)?
             }
             Source::Document(name) => {
                 if !name.ends_with('/') {
@@ -142,7 +141,8 @@ impl<'a> Inputs<'a> {
                     )));
                 }
                 let kvs = self.range(name, true).await?;
-                prefix::document(name, &kvs, encoding(self.store(), name.as_bytes()).await?)?
+                let declared = describe(self.store(), name.as_bytes()).await?;
+                prefix::document(name, &kvs, &declared.json_prefixes)?
             }
             Source::Cluster(name) => endpoints::of_cluster(self.session, name).await?,
             Source::Service(name) => endpoints::of_service(self.session, name).await?,

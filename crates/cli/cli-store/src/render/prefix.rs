@@ -1,6 +1,7 @@
 //! The keys of a prefix as a template value: flat text, or a document. Both have the keys of the
 //! document that HTTP serves.
 
+use bytes::Bytes;
 use cli_base::error::CommandError;
 use cli_base::output::escape;
 use key_document::Encoding;
@@ -17,9 +18,11 @@ pub(super) fn depends_on_encoding(kv: &KeyValue) -> bool {
 pub(super) fn flat(
     prefix: &str,
     kvs: &[KeyValue],
-    encoding: Encoding,
+    json_prefixes: &[Bytes],
 ) -> Result<Value, CommandError> {
-    let included = kvs.iter().filter(|kv| is_included(kv, encoding));
+    let included = kvs
+        .iter()
+        .filter(|kv| is_included(kv, encoding(json_prefixes, &kv.key)));
     let named = included.filter_map(|kv| Some((str::from_utf8(name(prefix, kv)).ok()?, kv)));
     let named = Vec::from_iter(named);
     // Consul and other tools create an empty `db/` or `db` for the keys below it.
@@ -43,11 +46,14 @@ pub(super) fn flat(
 pub(super) fn document(
     prefix: &str,
     kvs: &[KeyValue],
-    encoding: Encoding,
+    json_prefixes: &[Bytes],
 ) -> Result<Value, CommandError> {
-    let included = kvs.iter().filter(|kv| is_included(kv, encoding));
+    let included = kvs
+        .iter()
+        .filter(|kv| is_included(kv, encoding(json_prefixes, &kv.key)));
     let keys = included.map(|kv| (name(prefix, kv), &kv.value[..]));
-    let json = key_document::render(keys, encoding).map_err(|error| {
+    let encoding_of = |name: &str| encoding(json_prefixes, [prefix, name].concat().as_bytes());
+    let json = key_document::render_mixed(keys, &encoding_of).map_err(|error| {
         let key = format!("{prefix}{}", error.key());
         CommandError::failed(format!("`{}`: {error}", escape::line(key.as_bytes())))
     })?;
@@ -65,6 +71,14 @@ pub(super) fn text(kv: &KeyValue) -> Result<Value, CommandError> {
             escape::line(&kv.key)
         ))
     })
+}
+
+fn encoding(json_prefixes: &[Bytes], key: &[u8]) -> Encoding {
+    if json_prefixes.iter().any(|it| key.starts_with(it)) {
+        Encoding::Json
+    } else {
+        Encoding::Text
+    }
 }
 
 fn is_included(kv: &KeyValue, encoding: Encoding) -> bool {
@@ -93,6 +107,18 @@ mod tests {
         }
     }
 
+    #[test]
+    fn each_key_of_a_document_has_its_own_encoding() {
+        let kvs = ["app/flags/new", "app/motd"].map(|key| KeyValue {
+            key: key.into(),
+            value: "false".into(),
+            ..KeyValue::default()
+        });
+        let found = document("app/", &kvs, &["app/flags/".into()]).unwrap();
+        let expected = serde_json::json!({ "flags": { "new": false }, "motd": "false" });
+        assert_eq!(serde_json::to_value(found).unwrap(), expected);
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
@@ -110,8 +136,8 @@ mod tests {
                 lease: if is_leased { 0x1a } else { 0 },
                 ..KeyValue::default()
             }));
-            let found = serde_json::to_value(flat("app/", &kvs, Encoding::Text).unwrap()).unwrap();
-            if let Ok(document) = document("app/", &kvs, Encoding::Text) {
+            let found = serde_json::to_value(flat("app/", &kvs, &[]).unwrap()).unwrap();
+            if let Ok(document) = document("app/", &kvs, &[]) {
                 let mut leaves = BTreeMap::new();
                 add_leaves("", &serde_json::to_value(document).unwrap(), &mut leaves);
                 prop_assert_eq!(found, serde_json::to_value(leaves).unwrap());

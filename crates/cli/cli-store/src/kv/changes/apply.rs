@@ -148,6 +148,9 @@ impl Source {
         };
         let paths = self.file.clone();
         let input = blocking(move || Input::read(&paths, &target)).await?;
+        if input.has_map && self.values.is_none() && conversion != Conversion::Json {
+            check_all_text(store, &selection, &input).await?;
+        }
         for warning in &input.warnings {
             output.note(&format!("warning: {warning}"));
         }
@@ -194,6 +197,21 @@ impl Source {
         }
         Ok(Selection { key, prefix: true })
     }
+}
+
+/// Refuses to store text in a longer prefix that holds JSON, where `"4"` would become a number.
+async fn check_all_text(
+    store: &Client,
+    selection: &Selection,
+    input: &Input,
+) -> Result<(), CommandError> {
+    let json_prefixes = keys::describe(store, &selection.key).await?.json_prefixes;
+    let holds_json = |key: &&Bytes| json_prefixes.iter().any(|it| key.starts_with(it));
+    refuse_keys(
+        input.values.keys().filter(holds_json),
+        "a KeyPolicy declares these keys as JSON, but the rest of --prefix holds text; apply them \
+         separately with the policy's prefix, or declare `values: json` for all of --prefix",
+    )
 }
 
 /// Refuses a prefix such as `shop`, which would write `shopdb`, and prune `shopping/`.

@@ -30,7 +30,7 @@ pub(super) fn check(image: &Image, caller: &Caller, key: &Bytes) -> Result<(), S
     let (meant, sent) = (printable(&meant()), printable(&sent));
     Err(Status::invalid_argument(format!(
         "skein: `{meant}` exists and `{sent}` does not, so a client or a proxy has probably changed \
-         the path; write the leading slash as %2F in a URL that is not escaped again, or send \
+         the path; write the leading slash as %2F and have both pass the path unchanged, or send \
          `Skein-Force: true` if you mean `{sent}`"
     )))
 }
