@@ -3,6 +3,7 @@
 //! Every response for a document passes through its copy, and is sent once that is on disk. So a
 //! stale response is never older than an earlier one for the same URL, even after a reboot.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +23,12 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Response, header};
 
+use super::followers::IDLE_MAX;
 use super::saved::{Document, Record, Saved};
 use crate::permission::{self, Candidate, LocalUser};
 
-/// The copies of one Service. Beyond these limits, those that were read longest ago are dropped.
+/// The copies of one Service. At these limits, a new one replaces only those that are no longer read.
+/// Otherwise a Service that reads many prefixes in turn would write its file for each request.
 const COPIES_MAX: usize = 16;
 const COPY_BYTES_MAX: usize = 32 << 20;
 /// Those, and the earlier versions that its clients have not finished reading.
@@ -370,23 +373,34 @@ impl ServiceCopies {
         let is_same = copy
             .map(|it| &it.document)
             .is_some_and(|it| it.tag == document.tag && it.revision <= document.revision);
+        let had_copy = copy.is_some();
         self.entries.retain(|it| it.target != *target);
+        // The whole document is what an application starts from.
+        let is_whole = |target: &KeyTarget| target.key == self.home;
+        let may_drop = |it: &Entry| match is_whole(&it.target).cmp(&is_whole(target)) {
+            Ordering::Less => true,
+            Ordering::Equal => it.received.is_none_or(|it| it.elapsed() >= IDLE_MAX),
+            Ordering::Greater => false,
+        };
+        if !has_capacity(self.entries.iter().filter(|it| !may_drop(it)), &document) {
+            return had_copy;
+        }
+        while !has_capacity(self.entries.iter(), &document) {
+            let index = self.entries.iter().position(may_drop);
+            self.entries.remove(index.expect("the others leave space"));
+        }
         self.entries.push(Entry {
             target: target.clone(),
             document,
             received: Some(Instant::now()),
         });
-        let bytes = |all: &[Entry]| all.iter().map(|it| it.document.body.len()).sum::<usize>();
-        while self.entries.len() > COPIES_MAX || bytes(&self.entries) > COPY_BYTES_MAX {
-            // The whole document is what an application starts from.
-            let part = self
-                .entries
-                .iter()
-                .position(|it| it.target.key != self.home);
-            self.entries.remove(part.unwrap_or(0));
-        }
         !is_same
     }
+}
+
+fn has_capacity<'a>(entries: impl Iterator<Item = &'a Entry> + Clone, new: &Document) -> bool {
+    let bytes: usize = entries.clone().map(|it| it.document.body.len()).sum();
+    entries.count() < COPIES_MAX && bytes + new.body.len() <= COPY_BYTES_MAX
 }
 
 impl Entry {
@@ -430,89 +444,4 @@ impl AsRef<[u8]> for Buffered {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn target(key: &str, values: Option<&str>) -> KeyTarget {
-        KeyTarget {
-            key: key.to_owned(),
-            values: values.map(str::to_owned),
-        }
-    }
-
-    fn document(text: &'static str, revision: Option<i64>) -> Document {
-        Document {
-            tag: text.try_into().unwrap(),
-            body: text.into(),
-            revision,
-        }
-    }
-
-    #[test]
-    fn only_a_later_read_with_a_quorum_takes_a_copy_back() {
-        let earlier = Origin::Quorum(Instant::now() - Duration::from_secs(1));
-        let later = Origin::Quorum(Instant::now() + Duration::from_secs(3600));
-        for (kept, offered, origin, is_replaced) in [
-            (Some(5), Some(4), later, true),
-            (Some(5), Some(4), earlier, false),
-            (Some(5), Some(6), earlier, true),
-            (Some(5), None, earlier, true),
-            (Some(5), Some(4), Origin::Stale, false),
-            (Some(5), Some(6), Origin::Stale, true),
-            (Some(5), None, Origin::Stale, false),
-            (None, Some(6), Origin::Stale, false),
-        ] {
-            let (mut copies, all) = (ServiceCopies::new("a/".into()), target("a/", None));
-            assert!(copies.offer(&all, document("old", kept), Origin::Stale));
-            assert_eq!(
-                copies.offer(&all, document("new", offered), origin),
-                is_replaced
-            );
-            let body = &copies.find(&all).unwrap().document.body;
-            assert_eq!(
-                body == "new",
-                is_replaced,
-                "{kept:?} {offered:?} {origin:?}"
-            );
-        }
-    }
-
-    #[test]
-    fn an_unchanged_document_is_not_written_again() {
-        let (mut copies, all) = (ServiceCopies::new("a/".into()), target("a/", None));
-        let mut offer = |it| {
-            copies.offer(
-                &all,
-                document("same", Some(it)),
-                Origin::Quorum(Instant::now()),
-            )
-        };
-        assert_eq!([5, 5, 9, 2].map(&mut offer), [true, false, false, true]);
-    }
-
-    #[test]
-    fn parts_are_dropped_before_the_whole_document() {
-        let (mut copies, all) = (ServiceCopies::new("a/".into()), target("a/", None));
-        copies.offer(&all, document("all", None), Origin::Stale);
-        for number in 0..2 * COPIES_MAX {
-            let part = target(&format!("a/{number}/"), None);
-            copies.offer(&part, document("part", None), Origin::Stale);
-            assert!(copies.find(&part).is_some() && copies.find(&all).is_some());
-        }
-        assert_eq!(copies.entries.len(), COPIES_MAX);
-        assert!(copies.find(&target("a/", Some("json"))).is_none());
-    }
-
-    #[tokio::test]
-    async fn a_body_counts_until_its_last_reader_drops_it() {
-        let buffers = Buffers {
-            receiving: tokio::sync::Mutex::default(),
-            bytes: Arc::new(Semaphore::new(4)),
-        };
-        let collect = async || buffers.collect(Body::new("abc".to_owned())).await.ok();
-        let unread = collect().await.unwrap();
-        assert_eq!(collect().await, None);
-        drop(unread);
-        assert_eq!(collect().await.unwrap(), "abc");
-    }
-}
+mod tests;

@@ -18,7 +18,7 @@ use tonic::codegen::http::{HeaderValue, StatusCode};
 
 /// A key that was not asked for during this time is no longer followed, if others are. It exceeds
 /// the longest wait.
-const IDLE_MAX: Duration = Duration::from_mins(11);
+pub(super) const IDLE_MAX: Duration = Duration::from_mins(11);
 /// Longer keys are not tracked, and longer tags and errors are cut.
 const TEXT_MAX: usize = 512;
 
