@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cli_base::client::options::duration;
 use cli_base::client::session::Session;
-use cli_base::client::views::{ViewQuery, short_name};
+use cli_base::client::views::{ABSENCE_MAX, ViewQuery, short_name};
 use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::Output;
-use mesh_report::view::{Instances, KeysRow, KeysState, ViewName};
+use mesh_report::view::{Instances, KeysRow, KeysState, MissingNode, ViewName};
 use store_api::etcdserverpb::RangeRequest;
 
 use crate::kv::listing::next_page;
@@ -37,12 +37,18 @@ pub(super) struct WaitFlag {
 struct Progress {
     /// They have had the change, even if the keys have changed again since.
     done: BTreeSet<String>,
-    /// The followers that lack it, with their rows.
-    behind: BTreeMap<String, KeysRow>,
+    /// The followers that lack it.
+    behind: BTreeMap<String, Follower>,
     /// What else the last view has left open.
     awaited: Vec<String>,
     /// What cannot be waited for.
     warnings: Vec<String>,
+}
+
+struct Follower {
+    row: KeysRow,
+    /// Since when its node reports without it.
+    absent_since: Option<Instant>,
 }
 
 impl WaitFlag {
@@ -65,7 +71,7 @@ impl WaitFlag {
             .with("limit", Some(u32::MAX));
         loop {
             match query.send::<Instances>(session).await {
-                Ok(view) => progress.observe(&view, prefix, revision),
+                Ok(view) => progress.observe(&view, prefix, revision, Instant::now()),
                 Err(error) if error.kind == ErrorKind::Unreachable => {
                     progress.awaited = vec![error.message];
                 }
@@ -97,7 +103,7 @@ fn unchecked(cause: &str) -> CommandError {
 }
 
 impl Progress {
-    fn observe(&mut self, view: &Instances, prefix: &[u8], revision: i64) {
+    fn observe(&mut self, view: &Instances, prefix: &[u8], revision: i64, now: Instant) {
         let (server, missing) = (&view.origin.reported_by, &view.origin.missing);
         (self.awaited, self.warnings) = (Vec::new(), Vec::new());
         if view.keys_revision.is_none_or(|it| it < revision) {
@@ -126,14 +132,17 @@ impl Progress {
                 if row.state == KeysState::Current {
                     self.done.insert(name);
                 } else if row.follows || is_known_follower {
-                    self.behind.insert(name, row.clone());
+                    let follower = Follower {
+                        row: row.clone(),
+                        absent_since: None,
+                    };
+                    self.behind.insert(name, follower);
                 } else {
                     self.warnings.push(describe(&name, row));
                 }
             }
         }
-        let is_unseen = |(_, row): &(String, KeysRow)| missing.iter().any(|it| it.node == row.node);
-        self.behind.extend(earlier.into_iter().filter(is_unseen));
+        self.keep_absent(earlier, missing, now);
         for node in missing.iter().filter(|_| is_used) {
             let line = format!(
                 "the instances on {} are unknown: it {}",
@@ -151,6 +160,25 @@ impl Progress {
                 "{} services are unknown: there are too many",
                 view.omitted
             ));
+        }
+    }
+
+    /// A follower has exited only if its node reports without it for longer than it needs to reconnect.
+    fn keep_absent(
+        &mut self,
+        earlier: BTreeMap<String, Follower>,
+        missing: &[MissingNode],
+        now: Instant,
+    ) {
+        for (name, mut follower) in earlier {
+            let is_reporting = missing.iter().all(|it| it.node != follower.row.node);
+            follower.absent_since = is_reporting.then(|| follower.absent_since.unwrap_or(now));
+            let has_exited = follower
+                .absent_since
+                .is_some_and(|it| now >= it + ABSENCE_MAX);
+            if !has_exited && !self.done.contains(&name) {
+                self.behind.entry(name).or_insert(follower);
+            }
         }
     }
 
@@ -172,7 +200,7 @@ impl Progress {
              them; see `skein services SERVICE`"
         );
         let mut error = CommandError::new(ErrorKind::NotApplied, message);
-        let behind = self.behind.iter().map(|(name, row)| describe(name, row));
+        let behind = self.behind.iter().map(|(name, it)| describe(name, &it.row));
         error
             .diagnostics
             .extend(behind.chain(self.awaited).map(DiagnosticLine::from_text));
@@ -193,7 +221,7 @@ fn describe(name: &str, row: &KeysRow) -> String {
 
 #[cfg(test)]
 mod tests {
-    use mesh_report::view::{MissingNode, ServiceInstances, ServiceKeys};
+    use mesh_report::view::{ServiceInstances, ServiceKeys};
 
     use super::*;
 
@@ -224,10 +252,11 @@ mod tests {
         }
     }
 
+    /// The views are [`ABSENCE_MAX`] apart.
     fn is_done(views: &[Instances], prefix: &str) -> bool {
-        let mut progress = Progress::default();
-        for view in views {
-            progress.observe(view, prefix.as_bytes(), 5);
+        let (mut progress, start) = (Progress::default(), Instant::now());
+        for (number, view) in (0..).zip(views) {
+            progress.observe(view, prefix.as_bytes(), 5, start + ABSENCE_MAX * number);
         }
         progress.behind.is_empty() && progress.awaited.is_empty()
     }
@@ -288,11 +317,16 @@ mod tests {
             (&old, false),
         ] {
             assert_eq!(
-                is_done(&[behind.clone(), next.clone()], "shop/"),
+                is_done(&[behind.clone(), next.clone(), next.clone()], "shop/"),
                 expected,
                 "{next:?}"
             );
         }
+        let reconnecting = [behind.clone(), view(&[]), node_down, view(&[]), restarted];
+        for count in 1..=reconnecting.len() {
+            assert!(!is_done(&reconnecting[..count], "shop/"), "{count}");
+        }
+        assert!(is_done(&[behind.clone(), current.clone()], "shop/"));
         assert!(
             is_done(&[current, behind], "shop/"),
             "the keys have changed again"
