@@ -38,13 +38,17 @@ impl Reader {
     }
 
     fn send(&mut self, query: &str) -> &mut Self {
+        self.send_for("", query)
+    }
+
+    fn send_for(&mut self, key: &str, query: &str) -> &mut Self {
         let condition = self
             .tag
             .as_ref()
             .map(|it| format!("if-none-match: {it}\r\n"));
         let (host, condition) = (self.address, condition.unwrap_or_default());
         let request =
-            format!("GET /v1/service/?{query} HTTP/1.1\r\nhost: {host}\r\n{condition}\r\n");
+            format!("GET /v1/service/{key}?{query} HTTP/1.1\r\nhost: {host}\r\n{condition}\r\n");
         self.connection.send(request.as_bytes()).unwrap();
         self
     }
@@ -266,6 +270,30 @@ fn the_commands_show_which_instances_hold_the_keys() {
     );
     drop((follower, once));
     wait_for_states(&mesh, &["unknown"]);
+}
+
+#[test]
+fn a_team_sees_only_the_names_of_keys_that_it_may_read() {
+    let mesh = SecureMesh::for_services(1);
+    mesh.apply(SERVICE);
+    put(&mesh.nodes[0], "many");
+    let run = |line: &str| mesh.skein(&Vec::from_iter(line.split(' '))).ok().stdout;
+    run("user add team --new-password pw");
+    run("role add team");
+    run("role grant-permission team read /skein/config/default/ --prefix");
+    run("user grant-role team team");
+    let mut reader = Reader::start(&mesh.nodes[0]);
+    reader.send_for("workers", "").expect(200);
+    reader.send("values=json").expect(422);
+    let shown = run("services shop -o=json --user team:pw");
+    assert!(
+        shown.contains("behind") && shown.contains("the details need"),
+        "{shown}"
+    );
+    assert!(!shown.contains("workers"), "{shown}");
+    run("role grant-permission team read shop/ --prefix");
+    let shown = run("services shop -o=json --user team:pw");
+    assert_eq!(shown.matches("shop/workers").count(), 2, "{shown}");
 }
 
 #[test]

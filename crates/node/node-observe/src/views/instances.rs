@@ -10,7 +10,7 @@ use proxy_config::resource::NodeSelector;
 use store_mvcc::{Caller, Image};
 
 use crate::views::context::Context;
-use crate::views::keys::Delivery;
+use crate::views::keys::{Delivery, redact};
 use crate::views::parameters::Parameters;
 use crate::views::settings;
 
@@ -59,6 +59,11 @@ pub(super) fn build(
         ..catalog.describe(service)
     }));
     settings::add_reports(&mut services, fetched);
+    if let Some(team) = team {
+        for keys in services.iter_mut().filter_map(|it| it.keys.as_mut()) {
+            redact(keys, context.stored()?, team);
+        }
+    }
     let omitted = selected.count();
     if wanted.is_some() && services.len() + omitted == 0 {
         let message = "there is no such service; see `skein services`";
@@ -90,7 +95,7 @@ pub(super) fn build(
 }
 
 /// The labels of a node that does not respond may be unknown.
-fn may_select(selector: &NodeSelector, node: &str, context: &Context) -> bool {
+pub(super) fn may_select(selector: &NodeSelector, node: &str, context: &Context) -> bool {
     match selector {
         NodeSelector::Names(names) => names.iter().any(|it| it.as_str() == node),
         NodeSelector::Labels(wanted) => {

@@ -7,17 +7,21 @@ use mesh_report::view::{HeldKeys, KeysHolder, KeysRow, KeysState, ServiceKeys};
 use node_mesh::reports::Fetched;
 use node_services::catalog::Catalog;
 use proxy_config::compiled::Service;
-use store_mvcc::{Caller, Image};
+use store_mvcc::{Caller, Image, KeyRange};
 use store_server::{KeyTarget, SERVICE_USER_PREFIX};
 use tonic::codegen::http::HeaderValue;
 
 use crate::views::context::Context;
+use crate::views::instances::may_select;
 
 /// How many keys and prefixes of one Service a view renders. Instances with others are unknown.
 const TARGETS_MAX: usize = 256;
+/// Stands for the commands that a node of 0.6 may be running.
+const UNLISTED: &str = "any command";
 
 /// The reports of all nodes, by Service.
 pub(super) struct Delivery<'a> {
+    context: &'a Context,
     catalog: &'a Catalog,
     /// `None` if it may be out of date.
     image: Option<&'a Image>,
@@ -48,6 +52,7 @@ impl<'a> Delivery<'a> {
         }
         let missing = fetched.missing.iter();
         Self {
+            context,
             catalog,
             image: context.image.as_ref().filter(|_| context.status.has_quorum),
             reports,
@@ -90,18 +95,11 @@ impl<'a> Delivery<'a> {
         let mut registered = described.instances;
         registered.retain(|it| holders.iter().all(|(node, _)| *node != it.node));
         for (node, report) in self.reports.iter().filter(|(_, it)| it.keys.is_none()) {
-            let commands = report.settings.iter();
-            let commands = Vec::from_iter(
-                commands.filter(|it| it.service == described.name && !it.has_exited),
-            );
-            for command in &commands {
-                registered.retain(|it| Some(&it.id) != command.instance.as_ref());
-                unknown(node, &command.id);
-            }
-            // A command without a port and without Settings has no row of its own.
-            let is_listed = !commands.is_empty() || registered.iter().any(|it| it.node == *node);
-            if !is_listed && report.running_services.contains(&service.name.to_string()) {
-                unknown(node, "a command");
+            let may_run =
+                (service.nodes.as_ref()).is_none_or(|it| may_select(it, node, self.context));
+            for (id, instance) in old_commands(report, &described.name, may_run) {
+                registered.retain(|it| Some(&*it.id) != instance);
+                unknown(node, id);
             }
         }
         for instance in &registered {
@@ -112,6 +110,39 @@ impl<'a> Delivery<'a> {
             prefix: home.prefix.clone(),
             instances,
         })
+    }
+}
+
+/// The holders and instance ids in a report of 0.6, which omits commands without a port and Settings.
+fn old_commands<'a>(
+    report: &'a Report,
+    service: &str,
+    may_run: bool,
+) -> Vec<(&'a str, Option<&'a str>)> {
+    let running = (report.settings.iter()).filter(|it| it.service == service && !it.has_exited);
+    let mut commands = Vec::from_iter(running.map(|it| (&*it.id, it.instance.as_deref())));
+    if commands.is_empty() && may_run {
+        commands.push((UNLISTED, None));
+    }
+    commands
+}
+
+/// Removes the names of keys that `team` may not read. The prefix itself is part of its config.
+pub(super) fn redact(keys: &mut ServiceKeys, image: &Image, team: &Caller) {
+    let may_read = |key: &str| {
+        let range = if key.ends_with('/') {
+            KeyRange::prefix(key.to_owned())
+        } else {
+            KeyRange::key(key.to_owned())
+        };
+        image.auth().check_read(team, &range).is_ok()
+    };
+    let ServiceKeys { prefix, instances } = keys;
+    for row in instances {
+        row.keys.retain(|it| it == prefix || may_read(it));
+        if let Some(error) = row.last_error.as_mut().filter(|_| !may_read(prefix)) {
+            error.message = format!("the details need `read` on the prefix {prefix}");
+        }
     }
 }
 
@@ -163,5 +194,30 @@ impl Tags<'_> {
         (held.len() < KeysHolder::HELD_MAX)
             .then_some(true)
             .ok_or(TOO_MANY)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mesh_report::report::InstanceSettings;
+
+    use super::*;
+
+    #[test]
+    fn an_old_node_that_lists_no_command_may_still_run_one() {
+        let mut report = Report::default();
+        assert_eq!(old_commands(&report, "a/shop", true), [(UNLISTED, None)]);
+        assert_eq!(old_commands(&report, "a/shop", false), []);
+        report.settings.push(InstanceSettings {
+            service: "a/shop".into(),
+            id: "pid 1".into(),
+            instance: Some("i1".into()),
+            ..InstanceSettings::default()
+        });
+        assert_eq!(
+            old_commands(&report, "a/shop", true),
+            [("pid 1", Some("i1"))]
+        );
+        assert_eq!(old_commands(&report, "a/blog", true), [(UNLISTED, None)]);
     }
 }
