@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::harness::{
-    CommandOutput, Mesh, Node, Upstream, get, real_timeouts, skein, until, until_some,
+    CommandOutput, Mesh, Node, SecureMesh, Upstream, get, real_timeouts, skein, until, until_some,
 };
 
 /// Runs `skein config ...` on the node's data directory alone.
@@ -121,6 +121,25 @@ fn a_first_version_that_every_node_quarantines_leaves_them_ready() {
     let status = wait_until_refusing(&mesh.nodes[0], "version 1 is quarantined");
     assert_eq!(status["config_revision"], 0);
     assert_eq!(mesh.nodes[0].admin("/ready").unwrap().status, 200);
+}
+
+#[test]
+fn a_node_with_only_the_first_key_policy_is_unready_while_others_serve_a_config() {
+    let mesh = SecureMesh::start(2);
+    let ready = |index: usize| mesh.nodes[index].admin("/ready").unwrap().status;
+    for node in &mesh.nodes {
+        until("version 1 is pinned", || {
+            local(node, &["pin", "1"]).code == 0
+        });
+        wait_until_refusing(node, "pinned");
+    }
+    let listener = "{kind: Listener, name: web, bind: ':8080', protocol: http}";
+    mesh.try_apply(listener, &[]).ok();
+    assert_eq!([0, 1].map(ready), [200, 200]);
+    local(&mesh.nodes[0], &["unpin"]).ok();
+    until("only n1 is ready", || [0, 1].map(ready) == [200, 503]);
+    local(&mesh.nodes[1], &["unpin"]).ok();
+    until("n2 is ready", || ready(1) == 200);
 }
 
 #[cfg(debug_assertions)]

@@ -22,7 +22,9 @@ pub(crate) fn judge(status: &StatusHandle, active: &ActiveConfig, phase: Phase) 
         return Readiness::NotReady(warning);
     }
     let is_refusing = active.hold.is_some() || !active.compiled.rejected.is_empty();
-    let is_withheld = !active.has_config() && (is_refusing || status.is_waiting(active.revision()));
+    // The KeyPolicy of a new mesh serves no request.
+    let (has_config, own) = (!active.is_blank(), active.revision().0);
+    let is_withheld = !has_config && (is_refusing || status.is_waiting(active.revision()));
     let nodes = match is_withheld || !active.never_opened.is_empty() {
         true => status.mesh_status().nodes,
         false => Vec::new(),
@@ -34,15 +36,16 @@ pub(crate) fn judge(status: &StatusHandle, active: &ActiveConfig, phase: Phase) 
             nodes
                 .iter()
                 .filter(|node| node.listeners.iter().any(|it| it.name == name)),
+            0,
         )
     });
     let conditions = Conditions {
         is_stopping: phase != Phase::Running,
         is_member: status.has_joined(),
-        has_config: active.has_config(),
+        has_config,
         mesh_has_config: match is_withheld {
-            true => half_serve(nodes.iter()),
-            false => status.newest_revision().0 > 0,
+            true => half_serve(nodes.iter(), own),
+            false => status.newest_revision().0 > own,
         },
         never_opened: &never_opened,
     };
@@ -55,12 +58,13 @@ pub(crate) fn judge(status: &StatusHandle, active: &ActiveConfig, phase: Phase) 
     }
 }
 
-/// Whether at least half of the live ones among `nodes` run a config with all listeners open.
-fn half_serve<'a>(nodes: impl Iterator<Item = &'a NodeStatus>) -> bool {
+/// Whether at least half of the live ones among `nodes` run a version after `revision`, with all
+/// listeners open.
+fn half_serve<'a>(nodes: impl Iterator<Item = &'a NodeStatus>, revision: u64) -> bool {
     let live =
         nodes.filter(|node| !matches!(node.state(), ConfigState::Down | ConfigState::Unspecified));
     let (serving, failing): (Vec<_>, Vec<_>) = live.partition(|node| {
-        node.config_revision > 0 && node.listeners.iter().all(|it| it.fault.is_empty())
+        node.config_revision > revision && node.listeners.iter().all(|it| it.fault.is_empty())
     });
     !serving.is_empty() && serving.len() >= failing.len()
 }
@@ -70,7 +74,7 @@ fn half_serve<'a>(nodes: impl Iterator<Item = &'a NodeStatus>) -> bool {
 struct Conditions<'a> {
     is_stopping: bool,
     is_member: bool,
-    /// This node has an active config.
+    /// This node has an active config that a user wrote.
     has_config: bool,
     /// There is a config that this node is about to apply, or that enough others serve.
     mesh_has_config: bool,
