@@ -216,6 +216,8 @@ fn an_error_leaves_the_file(it: &Fixture) {
         ("{{ keys('app/').no }}", 1, "undefined"),
         ("{{ key('binary') }}", 1, "not UTF-8"),
         ("{{ key('app/b') | fromjson }}", 1, "invalid JSON"),
+        ("{{ '[12345678901234567890123]' | fromjson }}", 1, "64 bits"),
+        ("{{ '[1e30]' | fromjson }}{{ fail('exact') }}", 1, "exact"),
         ("{{ document('app') }}", 1, "use `app/`"),
         ("{{ fail('too few') }}", 1, "too few"),
         ("{% if %}", 1, "syntax error"),

@@ -4,6 +4,7 @@ mod chains;
 mod destination;
 mod endpoints;
 mod inputs;
+mod json;
 mod prefetch;
 mod prefix;
 mod template;

@@ -6,7 +6,6 @@ use cli_base::error::CommandError;
 use cli_base::output::escape;
 use key_document::Encoding;
 use minijinja::Value;
-use minijinja::value::Serde;
 use store_api::mvccpb::KeyValue;
 
 /// Whether the prefix's encoding decides if `kv` belongs to it, as for a candidate of an election.
@@ -57,10 +56,9 @@ pub(super) fn document(
         let key = format!("{prefix}{}", error.key());
         CommandError::failed(format!("`{}`: {error}", escape::line(key.as_bytes())))
     })?;
-    let parsed = serde_json::from_str::<serde_json::Value>(&json).map_err(|error| {
+    super::json::parse(&json).map_err(|error| {
         CommandError::failed(format!("failed to read the document `{prefix}`: {error}"))
-    })?;
-    Ok(Value::from(Serde(parsed)))
+    })
 }
 
 /// The value of `kv` as a string.

@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 
 use cli_base::error::CommandError;
 use minijinja::syntax::SyntaxConfig;
-use minijinja::value::{Rest, Serde, ValueKind};
+use minijinja::value::{Rest, ValueKind};
 use minijinja::{
     AutoEscape, Environment, Error, ErrorKind, Output, State, UndefinedBehavior, Value,
     escape_formatter,
@@ -215,9 +215,7 @@ fn format(out: &mut Output<'_>, state: &mut State<'_, '_>, value: &Value) -> Res
 }
 
 fn from_json(text: &str) -> Result<Value, Error> {
-    serde_json::from_str::<serde_json::Value>(text.trim_start_matches(BOM))
-        .map(|json| Value::from(Serde(json)))
-        .map_err(|error| abort(CommandError::failed(format!("invalid JSON: {error}"))))
+    super::json::parse(text.trim_start_matches(BOM)).map_err(|it| abort(CommandError::failed(it)))
 }
 
 /// Carries an error through the engine, for [`located`] to unwrap.
