@@ -1,7 +1,8 @@
 # part-of: silent-machines
 """The upstream: `application.py NAME PORT BACKLOG HEALTH_STATUS`. Each response starts with NAME.
 
-It prints the `id` of each POST when the head arrives. SIGUSR1 makes it send `wake` on all its streams.
+It prints the `id` of each request when the head arrives. SIGUSR1 makes it send `wake` on all its streams.
+A working directory with a file `status` is a release: its pages have that status, and name the directory.
 """
 
 import asyncio
@@ -11,11 +12,13 @@ import hashlib
 import signal
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from urllib.parse import parse_qsl
 
 NAME, PORT, BACKLOG, HEALTH_STATUS = sys.argv[1:]
 # RFC 6455, section 1.3.
 WEBSOCKET_GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
+STATUS_FILE = Path("status")
 
 streams: set[Callable[[str], None]] = set()
 
@@ -36,10 +39,10 @@ async def hold(reader: asyncio.StreamReader, send: Callable[[str], None], ticks:
 async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     line, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
     headers = {name.lower(): value for name, _, value in (it.partition(": ") for it in lines)}
-    method, target, _ = line.split()
+    _, target, _ = line.split()
     path, _, query = target.partition("?")
     options = dict(parse_qsl(query))
-    if method == "POST":
+    if "id" in options:
         print(options["id"], flush=True)
     if path == "/websocket":
         accept = base64.b64encode(hashlib.sha1((headers["sec-websocket-key"] + WEBSOCKET_GUID).encode()).digest())
@@ -53,8 +56,9 @@ async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
     else:
         await asyncio.sleep(float(options.get("work", 0)))
         await reader.readexactly(int(headers.get("content-length", 0)))
-        status = HEALTH_STATUS if path == "/healthz" else "200"
-        writer.write(f"HTTP/1.1 {status} Status\r\ncontent-length: {len(NAME)}\r\n\r\n{NAME}".encode())
+        status, body = (STATUS_FILE.read_text(), f"{NAME} {Path.cwd().name}") if STATUS_FILE.exists() else ("200", NAME)
+        status = HEALTH_STATUS if path == "/healthz" else status
+        writer.write(f"HTTP/1.1 {status} Status\r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())
 
 
 async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -27,7 +27,7 @@ SOURCES = [str(it) for it in ipaddress.ip_network(CLIENT_NETWORK)]
 
 @dataclass
 class Exchange:
-    """A GET, a POST or an upload, or else a stream: `events` or `websocket`. Times are on the monotonic clock."""
+    """Its `kind` is a method, `upload`, or a stream: `events` or `websocket`. Times are on the monotonic clock."""
 
     id: int
     kind: str
@@ -50,6 +50,12 @@ class Exchange:
     def machine(self) -> str:
         found = re.search(rb"m\d", self.body) if self.status in (101, 200) else None
         return found[0].decode() if found else ""
+
+    @property
+    def release(self) -> tuple[str, str] | None:
+        """The machine and the release that responded, with any status."""
+        found = re.fullmatch(r"(m\d) (release-\d)", self.body.decode(errors="replace"))
+        return (found[1], found[2]) if found else None
 
     @property
     def failed(self) -> bool:
@@ -85,13 +91,13 @@ class Clients:
         return exchange
 
     def start_requests(self, count: int, patience: float, work: float = 0.3) -> list[Exchange]:
-        return [self.start(self._random.choice(("GET", "POST")), patience, work) for _ in range(count)]
+        return [self.start(self._random.choice(self._scenario.methods), patience, work) for _ in range(count)]
 
     async def wait(self, exchanges: list[Exchange]) -> None:
         await asyncio.gather(*(self.tasks[it.id] for it in exchanges))
 
     async def _run(self, it: Exchange, seconds: float | None) -> None:
-        method = "POST" if it.kind in ("POST", "upload") else "GET"
+        method = "GET" if it.is_stream else "POST" if it.kind == "upload" else it.kind
         target = f"/{it.kind.lower()}?id={it.id}&work={it.work}{'&busy=1' * it.busy}"
         is_h2 = self._scenario.downstream == "h2" and it.kind not in ("websocket", "upload")
         try:

@@ -4,13 +4,26 @@ import json
 from collections.abc import Sequence
 
 from harness.machines import Machine
-from scenario import Scenario
+from scenario import Route, Scenario
 
 PROXY_PORT, UPSTREAM_PORT, BEHIND_NGINX_PORT, SERVICE_PORT = 8080, 8000, 8001, 7948
+# The first two are the examples of docs/traffic/resilience.md.
+ROUTES: dict[Route, dict[str, object]] = {
+    "timeout": {"timeout": "5s"},
+    "retry": {"retry": {"when": ["gateway-error"], "times": 2, "per_try_timeout": "1s"}},
+    "patient": {"retry": {"when": ["connect-failure"], "times": 10, "back_off": {"base": "1s", "max": "2s"}}},
+    "no-retry": {"retry": {"times": 0}},
+    "default": {},
+}
+
+
+def host_name(machine: Machine) -> str:
+    return f"{machine.name}.site.test"
 
 
 def skein(it: Scenario, machines: Sequence[Machine]) -> str:
-    addresses = [f"{machine.address}:{UPSTREAM_PORT}" for machine in machines]
+    hosts = [host_name(machine) if it.fault == "move" else machine.address for machine in machines]
+    addresses = [f"{host}:{UPSTREAM_PORT}" for host in hosts]
     is_tcp, is_h2 = it.downstream == "tcp", it.server == "nginx-h2"
     upstream: dict[str, object] = {"kind": "Cluster", "name": "app", "balance": it.balance}
     target: object = "app"
@@ -20,11 +33,14 @@ def skein(it: Scenario, machines: Sequence[Machine]) -> str:
         upstream["outlier"] = {}
     if it.fault in ("standby", "probers") and not it.fail_closed:
         upstream["panic_threshold"] = 0
+    if it.panics:
+        upstream["panic_threshold"] = 50
     if it.upstream == "service":
         target = {"service": "app"}
         instances = [{"node": machine.name, "address": f"127.0.0.1:{UPSTREAM_PORT}"} for machine in machines]
         protocol = "tcp" if is_tcp else "http2" if is_h2 else "http"
-        upstream |= {"kind": "Service", "protocol": protocol, "ports": [80], "instances": instances}
+        upstream |= {"kind": "Service", "protocol": protocol, "ports": [80]}
+        upstream |= {} if it.fault == "deploy" else {"instances": instances}
         upstream |= {"outage_timeout": f"{it.outage_timeout}s"} if it.outage_timeout else {}
     else:
         upstream |= {"service": "app"} if it.upstream == "registered" else {"endpoints": addresses}
@@ -38,6 +54,7 @@ def skein(it: Scenario, machines: Sequence[Machine]) -> str:
     else:
         resources.append(listener | {"protocol": "http"})
         route = {"to": target} | ({"hash": [{"source_ip": True}]} if it.balance in ("ring_hash", "maglev") else {})
+        route |= ROUTES[it.route]
         resources.append({"kind": "VirtualHost", "name": "site", "domains": ["*"], "routes": [route]})
     return "\n---\n".join(map(json.dumps, resources))
 

@@ -6,6 +6,7 @@
 # takes: 70s
 """Each seed draws an upstream, protocols, a balancer and a fault, and judges what the clients got.
 
+Seeds 1 to 100 are outages. Seeds 101 to 200 are routine events, such as a deploy, a restart or the removal of a node.
 scenario.py explains the faults, and verdict.py has the targets. A seed fixes the scenario, but not the timing.
 The times in a failure count from the fault, and the directory that it keeps lists all requests in clients.txt.
 """
@@ -20,6 +21,7 @@ from dataclasses import asdict, dataclass, field
 import comparison
 from harness.checks import check, passed
 from harness.sandbox import sandbox
+from operations import Deploy, Removal
 from scenario import Scenario, draw
 from testbed import Testbed
 from trial import Trial
@@ -54,7 +56,8 @@ def parse_options() -> argparse.Namespace:
 def run_trial(scenario: Scenario, measures: bool) -> None:
     """Runs in a process and in namespaces of its own, and prints an Outcome."""
     with sandbox(isolated=True) as box:
-        record = asyncio.run(Trial(Testbed(box, scenario)).run())
+        trial = {"deploy": Deploy, "remove": Removal}.get(scenario.fault, Trial)
+        record = asyncio.run(trial(Testbed(box, scenario)).run())
         outcome = Outcome([], comparison.measure(record)) if measures else Outcome(judge(record))
         outcome.lag = record.lag
         print(json.dumps(asdict(outcome)), flush=True)
@@ -63,7 +66,8 @@ def run_trial(scenario: Scenario, measures: bool) -> None:
         lines += [it.describe(record.injected) for it in record.streams + record.requests]
         box.write("clients.txt", "\n".join(lines) + "\n")
         # The write-ahead logs of many failed seeds would fill the disk.
-        shutil.rmtree(box.home / "n1/skein-data", ignore_errors=True)
+        for data in box.home.glob("n?/skein-data"):
+            shutil.rmtree(data, ignore_errors=True)
         check(not outcome.problems, "a target was missed")
 
 

@@ -5,7 +5,9 @@ from random import Random
 from typing import Literal
 
 Upstream = Literal["address", "cluster", "registered", "service"]
-Fault = Literal["off", "partition", "cut", "loss", "hang", "stall", "slow", "standby", "probers"]
+Outage = Literal["off", "partition", "cut", "loss", "hang", "stall", "slow", "standby", "probers"]
+Fault = Outage | Literal["freeze", "keepalive", "restart", "move", "deploy", "remove"]
+Route = Literal["default", "timeout", "retry", "patient", "no-retry"]
 
 # Consecutive seeds take these in turn, so that any twenty have every fault. Each has its number of endpoints.
 ROTATION: tuple[tuple[Fault, int], ...] = (
@@ -40,6 +42,12 @@ class Scenario:
     slow       every application delays some responses, and leaves uploads unread
     standby    a partition from the only healthy endpoint, beside one that fails its probe
     probers    a partition of two of the three probers from the only endpoint, while the clients use another node
+    freeze     all processes of the machine stop and later continue, while its kernel still acknowledges
+    keepalive  no endpoint acknowledges keepalive probes, and some responses take `seconds`
+    restart    the application is killed, and starts again after `seconds`
+    move       the same, but it returns at a new address, behind a name with a long TTL
+    deploy     `skein restart` takes the instances of a Service to a new `release`
+    remove     `skein member remove` retires the node that the clients use, which keeps running
     """
 
     fault: Fault
@@ -65,6 +73,28 @@ class Scenario:
     # A Service's `outage_timeout`, in seconds.
     outage_timeout: int | None = None
     proxy: Literal["skein", "haproxy"] = "skein"
+    # The route's timeout and retries; see configs.py.
+    route: Route = "default"
+    # Whether the Cluster has a `panic_threshold` of 50.
+    panics: bool = False
+    # What becomes of the address that an application has left.
+    old_address: Literal["refuses", "silent"] = "refuses"
+    # All pass their probe. `broken` responds 500, `missing` 404, and a `repair` replaces a release that responds 500.
+    release: Literal["good", "broken", "missing", "repair"] = "good"
+    # A `frozen` node is an agent that continues only after its removal.
+    removed: Literal["agent", "server", "frozen"] = "agent"
+
+    @property
+    def methods(self) -> tuple[str, ...]:
+        """After a reset, a PUT or DELETE is retried like a GET. They differ only while an attempt may still arrive."""
+        return ("GET", "GET", "POST", "PUT", "DELETE") if self.fault in ("freeze", "keepalive") else ("GET", "POST")
+
+    @property
+    def has_streams(self) -> bool:
+        """A `timeout` would end them, and each instance with a stream delays a deploy by its `--drain-timeout`."""
+        if self.fault == "deploy":
+            return self.endpoints == 1 and self.release == "good"
+        return self.route != "timeout" and self.fault not in ("keepalive", "remove")
 
     @property
     def backlog(self) -> int:
@@ -82,7 +112,60 @@ class Scenario:
         return " ".join([f"{self.fault} {self.seconds}s", *settings])
 
 
+# Like ROTATION, for what a small site meets every week. `draw_routine` varies the other fields.
+ROUTINE = (
+    Scenario("off", 12, 3, route="timeout", traffic="surge", boot_seconds=3),
+    Scenario("freeze", 20, 3),
+    Scenario("keepalive", 8, 2),
+    Scenario("move", 2, 1, upstream="address"),
+    Scenario("restart", 2, 1, upstream="address", route="patient", traffic="surge"),
+    Scenario("remove", 10, 1, upstream="service", nodes=3, removed="server"),
+    Scenario("deploy", 0, 2, release="broken"),
+    Scenario("deploy", 0, 2),
+    Scenario("deploy", 0, 1),
+    Scenario("off", 12, 2, route="retry", boot_seconds=3),
+    Scenario("freeze", 20, 2, traffic="surge"),
+    Scenario("move", 2, 2, old_address="silent"),
+    Scenario("remove", 10, 2, upstream="service", nodes=2),
+    Scenario("deploy", 0, 3, release="missing"),
+    Scenario("restart", 2, 2, balance="peak_ewma"),
+    Scenario("deploy", 0, 2, release="repair"),
+    Scenario("freeze", 20, 2, route="no-retry"),
+    Scenario("remove", 10, 1, nodes=2, removed="frozen"),
+    Scenario("deploy", 0, 1, release="broken"),
+    Scenario("move", 2, 1, old_address="silent"),
+    Scenario("off", 12, 2, route="timeout", boot_seconds=3),
+    Scenario("keepalive", 14, 3),
+    Scenario("restart", 2, 2, victims=2, route="patient", traffic="surge"),
+    Scenario("deploy", 0, 2, traffic="idle"),
+    Scenario("freeze", 20, 1),
+)
+
+
 def draw(seed: int) -> Scenario:
+    """Seeds 1 to 100 are outages and 101 to 200 are routine events, and so on in turn."""
+    return draw_routine(seed) if (seed - 1) // 100 % 2 else draw_outage(seed)
+
+
+def draw_routine(seed: int) -> Scenario:
+    random = Random(seed)
+    it = ROUTINE[(seed - 1) % len(ROUTINE)]
+    it = replace(it, workers=random.choice((1, 2)), downstream=random.choice(("h1", "h2")))
+    if it.fault == "deploy":
+        return replace(it, upstream="service", balance=random.choice(("least_request", "round_robin", "random")))
+    if it.upstream == "address":
+        return replace(it, server=random.choice(("python", "nginx")))
+    return replace(
+        it,
+        # Only a probe tells a frozen machine from a slow response.
+        probe=it.fault == "freeze" or random.random() < 0.5,
+        balance=random.choice(BALANCERS) if it.balance == "least_request" else it.balance,
+        nodes=random.choice((1, 1, 4)) if it.fault == "freeze" else it.nodes,
+        server=random.choice(("python", "python", "nginx", "nginx-h2")),
+    )
+
+
+def draw_outage(seed: int) -> Scenario:
     random = Random(seed)
     fault, endpoints = ROTATION[(seed - 1) % len(ROTATION)]
     it = Scenario(
@@ -111,8 +194,8 @@ def draw(seed: int) -> Scenario:
     if fault == "probers":
         it = replace(it, upstream="cluster", probe=True, traffic="steady", nodes=4)
     if it.victims == 2 and seed % 3:
-        # Only a probe leads to panic mode.
-        it = replace(it, probe=True)
+        # Only a probe and a threshold lead to panic mode while an endpoint is healthy.
+        it = replace(it, probe=True, panics=seed % 2 == 1 and it.upstream != "service")
     if fault in ("off", "partition", "cut"):
         # An ejection lasts longer than the target for a machine's return, which is for the default settings.
         it = replace(it, outlier=False)

@@ -4,6 +4,7 @@ import json
 import signal
 import socket
 import sys
+from collections import Counter
 from pathlib import Path
 from typing import Any
 
@@ -16,12 +17,16 @@ from harness.hosts import Process
 from harness.machines import Bridge, Machine
 from harness.meshes import Mesh
 from harness.nodes import Node
+from harness.resolver import start_resolver
 from harness.sandbox import Sandbox
 from scenario import Scenario
 
 APPLICATION = Path(__file__).with_name("application.py")
 # The clients have many addresses, so that a hash of the address spreads them.
 CLIENT_NETWORK = "10.88.0.128/26"
+# That of Docker's records, in seconds.
+DNS_TTL = 600
+OLD_RELEASE, NEW_RELEASE = "release-1", "release-2"
 
 
 class Backend:
@@ -46,6 +51,29 @@ class Backend:
             self.front = machine.start("nginx", "nginx", "-e", "stderr", "-p", machine.home, "-c", config)
             until("nginx listens", lambda: not is_refused(machine.address, UPSTREAM_PORT))
 
+    def start_instance(self) -> None:
+        """Runs the application from a link to its release, as docs/services/settings.md describes."""
+        machine = self.machine
+        self.install(OLD_RELEASE, 200)
+        run = "skein", "run", "app", f"--port={UPSTREAM_PORT}", f"--working-dir={machine.home / 'current'}", "--"
+        command = sys.executable, "-S", APPLICATION, machine.name, UPSTREAM_PORT, self.scenario.backlog, 200
+        self.front = self.application = machine.start("application", *run, *command)
+        self.application.wait_for("listening")
+
+    def install(self, release: str, status: int) -> None:
+        """Creates or changes a release, and moves the link to it."""
+        home = self.machine.home
+        (home / release).mkdir(exist_ok=True)
+        self.machine.write("next-status", str(status)).replace(home / release / "status")
+        self.machine.run("ln", "-sfn", release, "current")
+
+    def starts(self) -> int:
+        return self.application.log().splitlines().count("listening")
+
+    def signal_all(self, number: signal.Signals) -> None:
+        for process in {self.front, self.application}:
+            process.send_signal(number)
+
     def replace_kernel(self) -> None:
         """A new network namespace knows none of the old connections, and resets them."""
         bridge = self.machine.bridge
@@ -68,9 +96,11 @@ class Testbed:
         self.proxies = [Machine(bridge, 10 + number, f"n{number}") for number in range(1, scenario.nodes + 1)]
         self.entry = self.proxies[-1]
         self._queued: list[socket.socket] = []
-        for backend in self.backends:
+        for backend in self.backends if scenario.fault != "deploy" else ():
             backend.start()
         machines = [it.machine for it in self.backends]
+        self._names = {configs.host_name(it): it.address for it in machines}
+        self.lookups = start_resolver(bridge.gateway, self._names, DNS_TTL) if scenario.fault == "move" else []
         if scenario.proxy == "haproxy":
             self.entry.start("haproxy", "haproxy", "-f", self.entry.write("haproxy.cfg", configs.haproxy(machines)))
         else:
@@ -87,6 +117,16 @@ class Testbed:
                 self._queued.append(queued := socket.socket())
                 queued.setblocking(False)
                 queued.connect_ex((victim.machine.address, UPSTREAM_PORT))
+        elif fault == "freeze":
+            victim.signal_all(signal.SIGSTOP)
+        elif fault == "keepalive":
+            # A keepalive probe is an out-of-window segment, so this limits the replies to one per connection.
+            for it in self.backends:
+                it.machine.run("sh", "-c", "echo 1000000 >/proc/sys/net/ipv4/tcp_invalid_ratelimit")
+        elif fault in ("restart", "move"):
+            for it in self.victims:
+                it.front.kill()
+                it.application.kill()
         elif fault != "slow":
             nodes = [it for it in self.proxies if it is not self.entry][:2] if fault == "probers" else [self.entry]
             matches = [network.between(node, victim.machine, self.port, self.scenario) for node in nodes]
@@ -102,8 +142,10 @@ class Testbed:
     def repair(self) -> None:
         for queued in self._queued:
             queued.close()
-        self.victims[0].front.send_signal(signal.SIGCONT)
+        self.victims[0].signal_all(signal.SIGCONT)
         network.drop(self.box, [])
+        if self.scenario.fault == "move":
+            self._move(self.victims[0])
 
     def boot_victims(self) -> None:
         for victim in self.victims:
@@ -116,8 +158,10 @@ class Testbed:
         for backend in self.backends:
             backend.application.send_signal(signal.SIGUSR1)
 
-    def received_posts(self) -> list[str]:
-        return [line for it in self.backends for line in (it.machine.home / "application.out").read_text().split()]
+    def arrivals(self) -> Counter[int]:
+        """How often the applications have received each request."""
+        logs = [(it.machine.home / "application.out").read_text() for it in self.backends]
+        return Counter(int(line) for log in logs for line in log.split())
 
     def doctor_warns(self) -> bool:
         report = self.server.host.attempt("skein", "doctor", "-o", "json").stdout
@@ -129,14 +173,27 @@ class Testbed:
         return any(it["ejections"] for it in self._endpoints() if it["address"].startswith(prefixes))
 
     def _start_mesh(self, config: str) -> None:
-        self.server, *agents = (Node(it, f"--workers={self.scenario.workers}") for it in self.proxies)
-        Mesh([self.server], agents + [it.node for it in self.backends if it.node]).init()
+        flags = [f"--workers={self.scenario.workers}"]
+        flags += [f"--dns-servers={self.entry.bridge.gateway}:53"] if self.scenario.fault == "move" else []
+        self.nodes = [Node(it, *flags) for it in self.proxies]
+        self.server, servers = self.nodes[0], len(self.nodes) if self.scenario.removed == "server" else 1
+        Mesh(self.nodes[:servers], self.nodes[servers:] + [it.node for it in self.backends if it.node]).init()
         self.server.apply(config, "--wait")
         for backend in self.backends:
             self._register(backend)
+            if self.scenario.fault == "deploy":
+                backend.start_instance()
         if self.scenario.probe and self.scenario.upstream != "service":
             probers = until("the probers have their verdicts", self._probers)
-            self.entry = next((it for it in self.proxies if it.name not in probers), self.entry)
+            if self.scenario.fault != "remove":
+                self.entry = next((it for it in self.proxies if it.name not in probers), self.entry)
+
+    def _move(self, backend: Backend) -> None:
+        machine = backend.machine
+        machine.renumber(20 + backend.number)
+        self._names[configs.host_name(machine)] = machine.address
+        if self.scenario.old_address == "refuses":
+            Machine(machine.bridge, backend.number, "successor")
 
     def _register(self, backend: Backend) -> None:
         """The command runs beside the server, which has credentials, and dies with the backend's machine."""

@@ -3,6 +3,7 @@
 import asyncio
 import math
 import time
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -27,7 +28,11 @@ class Record:
     victims: list[str]
     requests: list[Exchange] = field(default_factory=list)
     streams: list[Exchange] = field(default_factory=list)
-    received_posts: list[str] = field(default_factory=list)
+    # How often the applications received each request, by its id.
+    arrivals: Counter[int] = field(default_factory=Counter)
+    # The methods of all requests by their ids, including those of the warm-up.
+    kinds: dict[int, str] = field(default_factory=dict)
+    lookups: list[float] = field(default_factory=list)
     # The fault took effect between these two.
     injecting: float = math.inf
     injected: float = math.inf
@@ -40,6 +45,14 @@ class Record:
     ejected: float = math.inf
     # The longest time for which the check itself got no CPU.
     lag: float = 0
+    # The command of a deploy or a removal, which ran from `injected` to `repaired`.
+    exit_code: int | None = None
+    # After a deploy: how often each instance has started, and the Service's new events.
+    starts: list[int] = field(default_factory=list)
+    events: list[dict[str, object]] = field(default_factory=list)
+    # The start of each poll of a removed node's `/ready`, and whether it got a 200.
+    readiness: dict[float, bool] = field(default_factory=dict)
+    unready_others: list[str] = field(default_factory=list)
 
     def used_again(self) -> float:
         """When the last of the victims had served a new request."""
@@ -53,6 +66,8 @@ async def wait_until(condition: Callable[[], object], deadline: float) -> None:
 
 
 class Trial:
+    requests_per_second = REQUESTS_PER_SECOND
+
     def __init__(self, bed: Testbed) -> None:
         self.bed, self.scenario = bed, bed.scenario
         self.clients = Clients(bed.scenario, bed.entry.address)
@@ -67,14 +82,15 @@ class Trial:
         first = len(self.clients.exchanges)
         traffic = asyncio.create_task(self._send_steadily())
         await self._fault()
-        if self.scenario.fault in ("off", "partition", "cut", "stall"):
+        if self.scenario.fault in ("off", "partition", "cut", "stall", "freeze", "restart", "move"):
             await self._recover(first)
         self.is_sending = False
         record.requests = self.clients.exchanges[first:]
         if self.scenario.fault not in ("hang", "standby"):
             await asyncio.gather(self.clients.wait(record.requests), self._settle_streams())
         traffic.cancel()
-        record.received_posts = self.bed.received_posts()
+        record.arrivals, record.lookups = self.bed.arrivals(), self.bed.lookups
+        record.kinds = {it.id: it.kind for it in self.clients.exchanges}
         return record
 
     async def _warm_up(self) -> None:
@@ -87,6 +103,7 @@ class Trial:
             await asyncio.gather(clients.wait(clients.start_requests(9, PATIENCE)), asyncio.sleep(0.3))
         # nginx has no WebSockets over HTTP/2.
         kinds = ("events",) if it.server == "nginx-h2" else ("events", "websocket")
+        kinds = kinds if it.has_streams else ()
         await asyncio.gather(*(self._open_streams(kind, busy, healthy) for kind in kinds for busy in (False, True)))
         await clients.wait(clients.start_requests(it.endpoints * (2 if it.traffic == "surge" else 30), PATIENCE, 0.6))
 
@@ -110,15 +127,16 @@ class Trial:
         while True:
             if self.is_sending:
                 self.clients.start_requests(1, self.patience)
-            due = time.monotonic() + 1 / REQUESTS_PER_SECOND
-            await asyncio.sleep(1 / REQUESTS_PER_SECOND)
+            due = time.monotonic() + 1 / self.requests_per_second
+            await asyncio.sleep(1 / self.requests_per_second)
             self.record.lag = max(self.record.lag, time.monotonic() - due)
 
     async def _fault(self) -> None:
         it, bed, record = self.scenario, self.bed, self.record
         self.is_sending = it.traffic != "idle"
         # Long polls and slow POSTs that the upstream has acknowledged when the fault begins.
-        self.clients.start_requests(12, self.patience, work=it.seconds if it.fault == "slow" else 3)
+        if it.route != "retry":
+            self.clients.start_requests(12, self.patience, work=it.seconds if it.fault == "slow" else 3)
         for _ in range(2 if it.fault == "slow" else 0):
             self.clients.start("upload", PATIENCE, work=it.seconds)
         await asyncio.sleep(1.5)
@@ -132,6 +150,8 @@ class Trial:
         with network.first_failures(bed.entry, bed.port, record.first_failures):
             if it.traffic == "surge":
                 self.clients.start_requests(48, self.patience)
+            if it.fault == "keepalive":
+                self.clients.start_requests(20, self.patience, work=it.seconds)
             if it.fault == "off":
                 await asyncio.to_thread(bed.wipe_victims)
             if it.fault == "hang" and it.proxy == "skein":
@@ -141,7 +161,7 @@ class Trial:
         if it.fault != "hang":
             await asyncio.to_thread(bed.repair)
         record.repaired = time.monotonic()
-        if it.fault == "off":
+        if it.fault in ("off", "restart", "move"):
             await asyncio.sleep(it.boot_seconds)
             await asyncio.to_thread(bed.boot_victims)
         record.back = time.monotonic()
@@ -175,6 +195,8 @@ class Trial:
     async def _settle_streams(self) -> None:
         """Gives each stream the time to end, or to prove that it works. TCP backs off for as long as it was cut off."""
         it, record = self.scenario, self.record
+        if it.fault == "deploy":
+            return
         self.bed.wake_streams()
         since = record.injected if it.fault == "off" and it.endpoints > 1 else record.back
         backoff = it.seconds + 10 if it.fault == "partition" else 0
