@@ -2,6 +2,7 @@
 
 mod authz;
 mod confinement;
+mod deploy;
 mod discovery;
 mod enforcement;
 mod fallback;

@@ -208,9 +208,9 @@ fn the_only_instance_gives_an_event_stream_time_to_end() {
 
     std::thread::scope(|scope| {
         let stopping = scope.spawn(|| run.stop());
-        mesh.wait_instances("api", 0);
         other.stop();
         assert!(!stopping.is_finished());
+        mesh.wait_instances("api", 1);
         served.write_all(b"data: last\n\n").unwrap();
         drop(served);
         let rest = std::io::read_to_string(&caller.stream).unwrap();

@@ -29,8 +29,9 @@ Examples:
   skein restart web
   skein restart shop/cart --retry
 
-Unhealthy instances go first. Each must be healthy again before the next one stops, and the first
-failure ends the command. No config changes.")]
+Unhealthy instances go first. Before the next one stops, each must be healthy again, and its calls
+must fail no more often than before. Otherwise it returns to its previous release, and the command
+fails. No config changes.")]
 pub struct RestartCommand {
     /// The service: NAME or NAMESPACE/NAME
     service: String,
@@ -40,6 +41,9 @@ pub struct RestartCommand {
     /// Try the latest Settings again, although they have failed
     #[arg(long)]
     retry: bool,
+    /// Keep a release even if its calls fail more often than before
+    #[arg(long)]
+    skip_traffic_check: bool,
     /// Maximum time for each instance to restart and become healthy
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration)]
     instance_timeout: Duration,
@@ -74,7 +78,10 @@ impl MeshCommand for RestartCommand {
                 .diagnostics
                 .extend(problems.into_iter().map(DiagnosticLine::from_text));
         }
-        let warnings = sequence.warnings();
+        let mut warnings = sequence.warnings();
+        if !self.skip_traffic_check {
+            warnings.extend(sequence.unjudged());
+        }
         for warning in &warnings {
             output.note(&format!("warning: {warning}"));
         }
@@ -150,6 +157,7 @@ impl RestartCommand {
             restarts: row.report.restarts.unwrap_or_default(),
             force: self.force,
             retry: self.retry,
+            skip_traffic_check: self.skip_traffic_check,
         };
         let call = |channel: CallChannel| {
             let request = request.clone();

@@ -88,6 +88,9 @@ pub struct RestartRequest {
     /// Try a version of the Settings that has failed.
     #[prost(bool, tag = "6")]
     pub retry: bool,
+    /// Keep the release even if its calls fail more often than before.
+    #[prost(bool, tag = "7")]
+    pub skip_traffic_check: bool,
 }
 /// The node has accepted the request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

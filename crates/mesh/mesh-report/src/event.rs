@@ -18,6 +18,8 @@ pub enum EventKind {
     Config,
     /// A roll-out.
     Rollout,
+    /// The restart of an instance by `skein restart`.
+    Deploy,
     /// An endpoint's health or ejection.
     Endpoint,
     /// A certificate.
@@ -34,11 +36,12 @@ pub enum EventKind {
 
 impl EventKind {
     /// Every kind.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Election,
         Self::Node,
         Self::Config,
         Self::Rollout,
+        Self::Deploy,
         Self::Endpoint,
         Self::Certificate,
         Self::Store,
@@ -52,6 +55,7 @@ impl EventKind {
             Self::Node => "node",
             Self::Config => "config",
             Self::Rollout => "rollout",
+            Self::Deploy => "deploy",
             Self::Endpoint => "endpoint",
             Self::Certificate => "certificate",
             Self::Store => "store",
@@ -81,7 +85,7 @@ pub struct Event {
     /// The code of its problem. Servers word a problem differently, so this identifies it instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
-    /// The namespace of its endpoint or certificate, which 0.5 does not report.
+    /// The namespace of its deploy, endpoint or certificate, which 0.5 does not report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
 }

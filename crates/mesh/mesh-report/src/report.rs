@@ -108,6 +108,9 @@ pub struct ReportRequest {
     /// Selects [`Report::restart`], with the restart to request. Only servers can ask for reports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restart: Option<Box<Restart>>,
+    /// Selects [`Report::is_leaving`], with the id of an identity that is about to be removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub removal: Option<String>,
 }
 
 /// A request of `skein restart` that a server has authorized.
@@ -124,6 +127,10 @@ pub struct Restart {
     pub is_forced: bool,
     /// Whether it tries a version of the Settings that has failed.
     pub retries: bool,
+    /// Whether the release stays even if its calls fail more often than before.
+    pub skips_traffic_check: bool,
+    /// The caller, which a server of 0.6 does not send.
+    pub author: Option<String>,
 }
 
 /// What a node reports. Parts that were not requested are empty.
@@ -201,6 +208,9 @@ pub struct Report {
     /// Whether the node has accepted the restart, or why not. 0.3 ignores the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restart: Option<Result<(), String>>,
+    /// Whether the node has become unready for its removal. 0.6 ignores the request.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_leaving: bool,
 }
 
 impl Report {

@@ -166,7 +166,7 @@ impl Scope {
         let is_own_host = self.domains.contains(&event.subject);
         let is_own_resource = self.owns_resource(&event.subject);
         let message = match (event.kind, &event.code) {
-            (EventKind::Endpoint, _) if is_own => event.message.clone(),
+            (EventKind::Deploy | EventKind::Endpoint, _) if is_own => event.message.clone(),
             (EventKind::Certificate, _) if is_own || is_own_host => event.message.clone(),
             (EventKind::Config, _) if is_own_resource => NODE_ERROR.to_owned(),
             (EventKind::Problem, Some(code)) if is_own_resource || is_own_host => {
@@ -269,7 +269,14 @@ mod tests {
             shop().event(&event).is_some()
         };
         let shown = Vec::from_iter(EventKind::ALL.into_iter().filter(is_shown));
-        assert_eq!(shown, [EventKind::Endpoint, EventKind::Certificate]);
+        assert_eq!(
+            shown,
+            [
+                EventKind::Deploy,
+                EventKind::Endpoint,
+                EventKind::Certificate
+            ]
+        );
     }
 
     proptest! {

@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use mesh_report::view::{InstanceHealth, InstanceRow, ServiceInstances};
 use node_base::state::active_config::ActiveConfig;
-use proxy_config::compiled::{CompiledConfig, Endpoint, Labels, Service, ServicePort};
+use proxy_config::compiled::{
+    CompiledConfig, Endpoint, Labels, ResourceName, Service, ServicePort,
+};
 use proxy_server::{ProxyServer, ServiceListeners};
 use tokio::sync::watch;
 
@@ -68,6 +70,28 @@ impl Catalog {
 
     pub fn config(&self) -> Arc<CompiledConfig> {
         Arc::clone(&self.active.borrow().compiled.config)
+    }
+
+    /// The condition of the instance that has this address in a Service's cluster, if it is listed.
+    pub fn condition(&self, cluster: &str, address: SocketAddr) -> Option<InstanceHealth> {
+        self.conditions
+            .borrow()
+            .get(cluster)?
+            .get(&address)
+            .copied()
+    }
+
+    /// Whether callers can use an instance of `service`, apart from the one with the id `except`.
+    pub(crate) fn has_eligible(&self, service: &ResourceName, except: Option<&str>) -> bool {
+        let is_other = |it: &Listed| {
+            it.endpoint
+                .instance
+                .iter()
+                .all(|it| Some(&*it.id) != except)
+        };
+        let config = self.config();
+        let listed = config.services.get(service).map(|it| self.instances_of(it));
+        (listed.iter().flatten()).any(|it| it.condition.is_eligible() && is_other(it))
     }
 
     pub(crate) fn instances_of(&self, service: &Service) -> Vec<Listed> {

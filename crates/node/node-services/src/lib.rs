@@ -40,3 +40,5 @@ pub mod sessions;
 pub mod settings;
 mod static_owner;
 mod statics;
+
+pub use instances::LocalInstances;

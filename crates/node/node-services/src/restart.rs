@@ -23,6 +23,8 @@ impl ReportPart for RestartPart {
             restarts: restart.restarts,
             is_forced: restart.is_forced,
             retries: restart.retries,
+            checks_traffic: !restart.skips_traffic_check,
+            author: (restart.author.as_deref().unwrap_or("an unknown user")).to_owned(),
         };
         report.restart = Some(self.0.request_restart(&service, &restart.id, request));
     }

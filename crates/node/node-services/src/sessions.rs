@@ -3,7 +3,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `session`, `request`, `peer`, `quota` | A session's life cycle, messages and limits |
-//! | `hosting` | Its instance |
+//! | `hosting`, `trial`, `drain` | Its instance, the test of a new release, and the wait for streams |
 //! | `settings_feed` | Its Settings |
 //! | `workload`, `socket_reserve`, `resumption` | A session with a network namespace |
 //! | `callers`, `static_callers`, `listener_owner` | Who owns a socket of the machine's network |
@@ -11,6 +11,7 @@
 //! | `warnings`, `hazards`, `resolver_check` | Problems that the user has to fix |
 
 mod callers;
+mod drain;
 mod hazards;
 mod hosting;
 mod keys_port;
@@ -24,6 +25,7 @@ mod session;
 mod settings_feed;
 mod socket_reserve;
 mod static_callers;
+mod trial;
 mod warnings;
 mod workload;
 

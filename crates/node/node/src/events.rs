@@ -26,7 +26,9 @@ pub(crate) fn start(
     log().record(Event::new(EventKind::Node, &options.name, STARTED));
     let failures = config::record(data_plane.active.subscribe(), log());
     tasks.spawn("config events", failures);
-    let verdicts = endpoints::record_health(health, data_plane.proxy.clone(), log());
+    let host = &data_plane.services;
+    let verdicts =
+        endpoints::record_health(health, host.catalog.clone(), host.instances.clone(), log());
     tasks.spawn("health events", verdicts);
     let ejections = endpoints::record_ejections(data_plane.proxy.clone(), log());
     tasks.spawn("ejection events", ejections);

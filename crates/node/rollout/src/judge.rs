@@ -3,6 +3,7 @@
 //! A stage passes when each affected resource has shown the successes that its baseline predicts.
 //! It fails as soon as a shortfall is clear, and weaker evidence extends it.
 
+pub(crate) mod deploy;
 mod endpoints;
 mod finding;
 mod instances;

@@ -13,6 +13,7 @@
 //! ```
 //!
 //! A completed roll-out is then watched with [`Controller::watch`], and may still be reverted.
+//! [`CallLog`] applies the same test of errors to a deploy.
 
 mod attribution;
 mod baseline;
@@ -42,6 +43,7 @@ pub use clock::Now;
 pub use command::{Command, CommandError};
 pub use controller::Controller;
 pub use field::{Exercise, Field};
+pub use judge::deploy::CallLog;
 pub use latency::Latency;
 pub use observation::{Checks, Ejection, Endpoints, Instance, InstanceState, Node, Report};
 pub use policy::{LowTraffic, Policy, Selector, StageRule, StageSize, Thresholds};

@@ -13,12 +13,13 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::history::{Evidence, History, Proof};
 pub use self::settings::{
-    OnChange, RestartOrder, SettingBytes, Settings, SettingsPhase, SettingsState,
+    OnChange, RestartOrder, SettingBytes, Settings, SettingsPhase, SettingsState, Verdict,
 };
 
 /// The most descriptors that one message carries.
@@ -119,6 +120,8 @@ pub enum NodeMessage {
     History(History<Arc<Settings>>),
     /// The result of `skein restart`. It is also the permit.
     RestartOrder(RestartOrder),
+    /// Follows an order that awaits it. It may be repeated.
+    Verdict(Verdict),
     /// The permit to restart the command.
     Restart {
         /// The holder ignores the permit unless it is waiting for this version.
@@ -252,6 +255,9 @@ pub struct Instance {
     /// It is unhealthy unless the latest [`RunMessage::Health`] has no problem.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reports_health: bool,
+    /// How long the holder waits for a drain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain_timeout: Option<Duration>,
 }
 
 impl Instance {
@@ -265,6 +271,7 @@ impl Instance {
             ports: Vec::new(),
             name: None,
             reports_health: false,
+            drain_timeout: None,
         }
     }
 }

@@ -74,6 +74,10 @@ impl Group {
         }
     }
 
+    pub fn min_healthy_time(&self) -> Duration {
+        self.rules.min_healthy_time
+    }
+
     pub fn error(&self) -> Option<&String> {
         self.latest.as_ref()?.as_ref().err()
     }
@@ -185,8 +189,9 @@ impl Group {
         let restarts =
             restarts.ok_or("only a `skein run` of release 0.4 or later can restart its command")?;
         if restarts == request.restarts && member.offer.borrow().order.is_none() {
+            let is_forced = request.is_forced;
             member.request = Some((request, now));
-            if request.is_forced || member.is_down(now) {
+            if is_forced || member.is_down(now) {
                 member.permit(self.response.is_stopped, now);
             }
         }

@@ -63,6 +63,8 @@ pub struct Machine {
     was_killed: bool,
     restarts: u32,
     restart_failure: Option<String>,
+    /// The node's reason to give up the release, until the next poll.
+    rejection: Option<String>,
     late_exit: Option<String>,
 }
 
@@ -137,6 +139,7 @@ impl Machine {
             was_killed: false,
             restarts: 0,
             restart_failure: None,
+            rejection: None,
             late_exit: None,
         }
     }
@@ -271,6 +274,13 @@ impl Machine {
         if let (Health::Unknown, Stage::Trial(trial)) = (self.health, &mut self.stage) {
             trial.since = now;
         }
+        // A node that has restarted knows nothing of the order.
+        if let (None, Some(probation)) = (is_healthy, &mut self.probation) {
+            probation.awaits_verdict = false;
+        }
+        if let (None, Some(order)) = (is_healthy, &mut self.order) {
+            order.awaits_verdict = false;
+        }
         self.starting_since.take_if(|_| is_healthy == Some(true));
         self.health = match (is_healthy, self.health) {
             (None, _) => Health::Unknown,
@@ -368,6 +378,7 @@ impl Machine {
         .clone();
         self.probation = Some(Probation {
             is_ordered: order.is_some(),
+            awaits_verdict: order.is_some_and(|it| it.awaits_verdict),
             keeps_version: offer.version == self.loaded.taken.version,
             ..Probation::induced(now)
         });

@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use control_api::service::RestartInstance;
 use control_api::service::restart_instance::{Health, Phase};
 use service_local::protocol::{
-    History, Open, RestartOrder, Settings, SettingsPhase, SettingsState,
+    History, Open, RestartOrder, Settings, SettingsPhase, SettingsState, Verdict,
 };
 use tokio::sync::watch;
 
+use crate::deploy::{Deploy, Outcome, TrafficCheck};
 use crate::permit::TEXT_BYTES_MAX;
 
 /// The instance of a new session counts as down only after this long, since it is yet to be probed.
@@ -22,7 +23,7 @@ pub const UNDELIVERED_MAX: usize = 8;
 const REQUEST_LIFETIME: Duration = Duration::from_secs(10);
 
 /// A request of `skein restart` for one instance.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct RestartRequest {
     /// The count that the instance has reported. Once that has grown, the request has no effect.
     pub restarts: u32,
@@ -30,6 +31,9 @@ pub struct RestartRequest {
     pub is_forced: bool,
     /// It tries the wanted version even if that has failed.
     pub retries: bool,
+    /// The calls to the new release must fail no more often than before.
+    pub checks_traffic: bool,
+    pub author: String,
 }
 
 /// What a session sends to its holder.
@@ -39,6 +43,7 @@ pub struct Offer {
     /// It may restart for these settings.
     pub is_permitted: bool,
     pub order: Option<RestartOrder>,
+    pub verdict: Option<Verdict>,
     pub history: History<Arc<Settings>>,
 }
 
@@ -76,6 +81,7 @@ pub struct Member {
     pub(crate) request: Option<(RestartRequest, Instant)>,
     /// It has failed on its offer, even if it was stopped on purpose since.
     has_failed: bool,
+    deploy: Option<Deploy>,
 }
 
 impl Member {
@@ -113,6 +119,7 @@ impl Member {
             sent: Vec::new(),
             request: None,
             has_failed: false,
+            deploy: None,
         }
     }
 
@@ -148,14 +155,51 @@ impl Member {
 
     /// `is_stopped` is whether its offer has failed somewhere.
     pub(crate) fn permit(&mut self, is_stopped: bool, now: Instant) {
-        let order = self.request.take().map(|(request, _)| RestartOrder {
-            restarts: request.restarts,
-            takes_offer: request.retries || !(is_stopped || self.failure().is_some()),
+        let order = self.request.take().map(|(request, _)| {
+            let (restarts, is_judged) = (
+                request.restarts,
+                request.checks_traffic && !self.listen.is_empty(),
+            );
+            self.deploy = Some(Deploy::new(restarts, request.author, is_judged, now));
+            RestartOrder {
+                restarts,
+                takes_offer: request.retries || !(is_stopped || self.failure().is_some()),
+                awaits_verdict: is_judged,
+            }
         });
         self.was_restarted = !self.is_down(now) && order.is_none_or(|it| it.takes_offer);
         self.since = now;
         self.offer
             .send_modify(|it| (it.is_permitted, it.order) = (order.is_none(), order));
+    }
+
+    /// Whether the command that `started` at this time is a release whose calls must be judged.
+    pub fn awaits_verdict(&self, started: Instant) -> bool {
+        (self.deploy.iter()).any(|it| it.awaits_verdict() && it.ordered_at <= started)
+    }
+
+    pub fn set_verdict(&mut self, result: Result<(), String>) {
+        if let Some(deploy) = self.deploy.as_mut().filter(|it| it.awaits_verdict()) {
+            let verdict = Verdict {
+                restarts: deploy.restarts,
+                failure: result.clone().err(),
+            };
+            deploy.traffic = TrafficCheck::Done(result);
+            self.offer.send_modify(|it| it.verdict = Some(verdict));
+        }
+    }
+
+    /// The verdict on the calls after its last `skein restart`, if they were judged.
+    pub fn verdict(&self) -> Option<&Result<(), String>> {
+        match &self.deploy.as_ref()?.traffic {
+            TrafficCheck::Done(result) => Some(result),
+            TrafficCheck::Skipped | TrafficCheck::Pending => None,
+        }
+    }
+
+    /// Returns the outcome of each `skein restart` once.
+    pub fn conclude_deploy(&mut self) -> Option<Outcome> {
+        self.deploy.as_mut()?.conclude(self.state.as_ref()?)
     }
 
     pub(crate) fn expire_request(&mut self, now: Instant) {
@@ -166,6 +210,7 @@ impl Member {
     /// Its session has ended.
     pub fn end(&mut self, now: Instant) {
         (self.ended, self.sent, self.request) = (Some(now), Vec::new(), None);
+        self.deploy = None;
         self.set_condition(Condition::default(), now);
         self.offer.send_replace(Offer::default());
     }
@@ -211,6 +256,9 @@ impl Member {
             SettingsPhase::AwaitsStart => self.has_failed && before.is_some(),
             _ => false,
         };
+        if let Some(deploy) = &mut self.deploy {
+            deploy.observe(&state);
+        }
         self.state = Some(state);
         // The probe notices a restart later, and a command without a port has none.
         if is_new && (self.is_trying() || self.failure().is_some()) {
@@ -250,7 +298,10 @@ impl Member {
 
     pub fn is_restarting(&self) -> bool {
         let offer = self.offer.borrow();
-        offer.is_permitted || offer.order.is_some() || self.state.iter().any(|it| it.is_restarting)
+        offer.is_permitted
+            || offer.order.is_some()
+            || self.state.iter().any(|it| it.is_restarting)
+            || self.deploy.iter().any(Deploy::awaits_verdict)
     }
 
     /// Whether it runs and is not being stopped for good, or has crashed on the current version.

@@ -27,6 +27,8 @@ pub(super) struct Instance {
     pub(super) before: SettingsRow,
     #[serde(skip)]
     warnings: Vec<String>,
+    #[serde(skip)]
+    is_judged: bool,
 }
 
 /// How far the restart of an instance is.
@@ -57,6 +59,7 @@ impl Sequence {
             was_killed: false,
             before: row.clone(),
             warnings: Vec::new(),
+            is_judged: false,
         });
         Self {
             instances: instances.collect(),
@@ -86,6 +89,7 @@ impl Sequence {
             if let Some(row) = row.filter(|it| it.report.restarts > instance.before.report.restarts)
             {
                 instance.was_killed = row.report.was_killed;
+                instance.is_judged |= row.report.passed_traffic_check.is_some();
                 instance.warnings = Vec::from_iter(row.kill_warning());
                 let is_behind = has_failed(row) || row.report.state == SettingsState::Waiting;
                 if is_behind && instance.state == State::Restarted {
@@ -120,6 +124,20 @@ impl Sequence {
             .collect()
     }
 
+    /// A warning for each instance that takes calls, and has passed without a verdict on them.
+    pub(super) fn unjudged(&self) -> impl Iterator<Item = String> {
+        let unjudged = self.instances.iter().filter(|it| {
+            it.state == State::Restarted && it.before.report.listen.is_some() && !it.is_judged
+        });
+        unjudged.map(|it| {
+            let cause = "its node has restarted, or a node is older than 0.7";
+            format!(
+                "the calls to {} were not checked: {cause}",
+                it.before.name()
+            )
+        })
+    }
+
     pub(super) fn warnings(&self) -> Vec<String> {
         self.instances
             .iter()
@@ -147,6 +165,13 @@ fn judge(before: &SettingsRow, row: &SettingsRow, retries: bool) -> (State, Stri
     // The instance keeps the release, but no other should get it.
     if let Some(warning) = row.exit_warning() {
         return (State::Failed, warning);
+    }
+    if let (Some(false), Some(cause)) = (now.passed_traffic_check, &now.restart_failure) {
+        let remedy = "fix the release, or keep it with --skip-traffic-check";
+        return (
+            State::Failed,
+            format!("{name} failed with its new release ({cause}); {remedy}"),
+        );
     }
     let has_result = has_ended || now.restart_failure != old.restart_failure;
     match &now.restart_failure {
@@ -257,6 +282,29 @@ mod tests {
         assert_eq!(step(&mut sequence, &all[1..]), Some((0, State::Vanished)));
         all[0].late_exit = Some("late".into());
         assert_eq!(step(&mut sequence, &all), Some((0, State::Failed)));
+    }
+
+    #[test]
+    fn failed_calls_stop_the_sequence_even_at_an_instance_that_was_unhealthy() {
+        let mut all = [0, 1].map(holder);
+        all[0].is_healthy = false;
+        let mut sequence = Sequence::new(&view(&all), false);
+        all[0].restart_failure = Some("9 of 9 calls failed".into());
+        all[0].passed_traffic_check = Some(false);
+        assert_eq!(step(&mut sequence, &all), Some((0, State::Pending)));
+        all[0].restarts = Some(1);
+        assert_eq!(step(&mut sequence, &all), Some((0, State::Failed)));
+    }
+
+    #[test]
+    fn an_instance_without_a_verdict_is_a_warning_unless_it_takes_no_calls() {
+        let mut all = [0, 1, 2].map(holder);
+        (all[0].listen, all[1].listen) = (Some("1".into()), Some("2".into()));
+        let mut sequence = Sequence::new(&view(&all), false);
+        all[0].passed_traffic_check = Some(true);
+        all.iter_mut().for_each(|it| it.restarts = Some(1));
+        assert_eq!(step(&mut sequence, &all), None);
+        assert_eq!(sequence.unjudged().count(), 1);
     }
 
     #[test]

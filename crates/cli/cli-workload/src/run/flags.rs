@@ -233,6 +233,7 @@ impl Run {
             ports,
             name: self.name.clone(),
             reports_health: self.probe_command.is_some(),
+            drain_timeout: Some(self.drain_timeout),
             ..Instance::new(listen)
         }))
     }

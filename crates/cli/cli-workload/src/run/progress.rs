@@ -166,6 +166,7 @@ impl Progress {
             | Event::Exposed { .. }
             | Event::History(_)
             | Event::RestartOrder(_)
+            | Event::Verdict(_)
             | Event::Restart(_)
             | Event::Health(_) => {}
         }

@@ -10,7 +10,7 @@ use cli_base::error::{CommandError, ErrorKind};
 use nix::unistd::{User, geteuid};
 use service_local::protocol::{
     History, Keys, NodeMessage, Open, Refusal, RefusalKind, RestartOrder, RunMessage, Settings,
-    SettingsState,
+    SettingsState, Verdict,
 };
 use service_local::{Channel, ProcessTree, SocketAddress};
 use service_netns::Attachment;
@@ -70,6 +70,7 @@ pub(crate) enum Event {
     History(History<Arc<Settings>>),
     Settings(Settings),
     RestartOrder(RestartOrder),
+    Verdict(Verdict),
     /// The permit to restart with this version.
     Restart(Option<String>),
     /// Whether the node finds the instance healthy.
@@ -311,6 +312,7 @@ impl Session {
             }
             NodeMessage::History(history) => Event::History(history),
             NodeMessage::RestartOrder(order) => Event::RestartOrder(order),
+            NodeMessage::Verdict(verdict) => Event::Verdict(verdict),
             NodeMessage::Restart { version } => Event::Restart(version),
             NodeMessage::InstanceHealth { is_healthy } => Event::Health(is_healthy),
             NodeMessage::Refused(refusal) => return Err(SessionError::Refused(refusal)),

@@ -119,6 +119,7 @@ impl Follower {
             Event::Settings(it) => machine.offer(target.offer(it)),
             Event::Restart(version) => machine.permit(version.as_deref()),
             Event::RestartOrder(order) if !target.is_one_off => machine.order(*order),
+            Event::Verdict(verdict) => machine.verdict(verdict),
             _ if !target.subject.is_instance => {}
             Event::Health(is_healthy) => machine.set_health(Some(*is_healthy), now),
             Event::Accepted(_) => machine.set_health(Some(false), now),
@@ -224,9 +225,12 @@ impl Follower {
             session.set_settings_state(&state);
         }
         let is_new = state.offered != self.reported.offered || state.phase != self.reported.phase;
+        let failure = (state.restart_failure.as_ref())
+            .filter(|_| self.reported.restart_failure.is_none())
+            .map(|it| format!("the release has failed: {it}"));
         self.reported = state;
         match (&self.reported.phase, self.target.is_one_off) {
-            _ if !is_new => None,
+            _ if failure.is_some() || !is_new => failure,
             (SettingsPhase::Failed { .. }, _) | (_, false) => Some(describe(&self.reported)),
             (SettingsPhase::WantsRestart, true) => Some(NOT_FOLLOWED.to_owned()),
             // cron mails whatever a command prints.

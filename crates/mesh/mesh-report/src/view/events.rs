@@ -27,7 +27,8 @@ pub struct EventRow {
     pub id: String,
     /// When it happened.
     pub time_ms: u64,
-    /// `election`, `node`, `config`, `rollout`, `endpoint`, `certificate`, `store` or `problem`.
+    /// `election`, `node`, `config`, `rollout`, `deploy`, `endpoint`, `certificate`, `store` or
+    /// `problem`.
     pub kind: String,
     /// How urgent it is.
     pub severity: Severity,

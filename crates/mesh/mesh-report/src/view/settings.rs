@@ -128,6 +128,9 @@ pub struct InstanceSettings {
     pub restarts: Option<u32>,
     /// Why the last such restart did not work.
     pub restart_failure: Option<String>,
+    /// Whether the calls after that restart failed no more often than before; `None` if they were
+    /// not judged, as by a node of 0.6.
+    pub passed_traffic_check: Option<bool>,
     /// Set for 10 minutes if it has exited after a finished change, which it has kept.
     pub late_exit: Option<String>,
     /// Its working directory, with links resolved; `None` for a container or a holder of 0.4.

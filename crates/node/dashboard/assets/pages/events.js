@@ -15,6 +15,7 @@ export const events = {
     choice("kind", "Kind", [
       ["", "All"], ["problem", "Problems"],
       ["election", "Elections"], ["node", "Nodes"], ["config", "Config"], ["rollout", "Roll-outs"],
+      ["deploy", "Deploys"],
       ["endpoint", "Endpoints"], ["certificate", "Certificates"], ["store", "Store"],
     ]),
     activeFilter("node", "Node"),

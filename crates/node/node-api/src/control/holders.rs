@@ -7,7 +7,7 @@ use control_api::report::holders_server::Holders;
 use control_api::report::{RestartRequest, RestartResponse};
 use mesh_report::report::{ReportRequest, Restart};
 use model::{CONFIG_PREFIX, NodeName};
-use node_config::history::Access;
+use node_config::history::{Access, Author};
 use node_mesh::reports::Reporters;
 use parking_lot::Mutex;
 use proxy_config::ResourceId;
@@ -46,13 +46,20 @@ impl HolderService {
         }
     }
 
-    async fn send(&self, node: NodeName, request: &RestartRequest) -> Result<(), Status> {
+    async fn send(
+        &self,
+        node: NodeName,
+        request: &RestartRequest,
+        author: &Author,
+    ) -> Result<(), Status> {
         let restart = Restart {
             service: request.service.clone(),
             id: request.holder.clone(),
             restarts: request.restarts,
             is_forced: request.force,
             retries: request.retry,
+            skips_traffic_check: request.skip_traffic_check,
+            author: Some(author.to_string()),
         };
         let request = ReportRequest {
             restart: Some(Box::new(restart)),
@@ -103,6 +110,7 @@ impl Holders for HolderService {
         call: Request<RestartRequest>,
     ) -> Result<Response<RestartResponse>, Status> {
         let deadline = self.server.leader_deadline(call.metadata());
+        let author = Author::of(call.extensions(), "");
         let (caller, request) = (caller_of(&call), call.into_inner());
         let (service, node) = target(&request).ok_or_else(|| {
             let message = "skein: invalid service, node or holder; use those of `skein services`";
@@ -111,7 +119,7 @@ impl Holders for HolderService {
         // Linearizable, because no later check follows.
         let image = self.server.linearizable_image(deadline).await?;
         Access::new(&image, &caller).check_control("a restart", &service.key())?;
-        Box::pin(self.send(node, &request)).await?;
+        Box::pin(self.send(node, &request, &author)).await?;
         let repeated = self.remember(caller, request);
         Ok(Response::new(RestartResponse { repeated }))
     }

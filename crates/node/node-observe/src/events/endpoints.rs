@@ -1,6 +1,6 @@
 //! Records the endpoints that fail or pass their health checks again, and outlier ejections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,49 +8,110 @@ use std::time::Duration;
 use mesh_health::{Health, HealthView};
 use mesh_report::event::{Event, EventKind};
 use mesh_report::scope::namespace_of;
-use mesh_report::view::Severity;
+use mesh_report::view::{InstanceHealth, Severity};
 use node_base::state::event_log::EventLog;
+use node_services::LocalInstances;
+use node_services::catalog::Catalog;
 use proxy_server::ProxyServer;
 use tokio::sync::watch;
 
 /// How long changes are collected, so that a burst costs one comparison.
 const BATCH_DELAY: Duration = Duration::from_millis(250);
+/// The most failures that are remembered. The recovery from a further one is no event.
+const FAILING_MAX: usize = 10_000;
+
+/// The endpoints whose last event is a failure, by cluster and address.
+#[derive(Default)]
+struct Failing(BTreeSet<(Arc<str>, SocketAddr)>);
 
 /// Never returns.
 pub async fn record_health(
     mut views: watch::Receiver<Arc<HealthView>>,
-    proxy: Arc<ProxyServer>,
+    catalog: Catalog,
+    instances: LocalInstances,
     events: EventLog,
 ) {
+    let is_news = |cluster: &str, address| is_news(&catalog, &instances, cluster, address);
     let mut before = views.borrow_and_update().clone();
+    let mut failing = Failing::default();
+    failing.update(&HealthView::default(), &before, is_news);
     while views.changed().await.is_ok() {
         let now = views.borrow_and_update().clone();
-        let label = |cluster: &str, address| label(&proxy, cluster, address);
-        health_changes(&before, &now, label, |event| events.record(event));
+        for change in failing.update(&before, &now, is_news) {
+            let label = label(&catalog.proxy, &change.cluster, change.address);
+            let event = |message| event(&change.cluster, &label, message);
+            events.record(if change.has_failed {
+                event("fails its health checks").with_severity(Severity::Warning)
+            } else {
+                event("passes its health checks again")
+            });
+        }
         before = now;
         tokio::time::sleep(BATCH_DELAY).await;
     }
     std::future::pending().await
 }
 
-fn health_changes(
-    before: &HealthView,
-    now: &HealthView,
-    label: impl Fn(&str, SocketAddr) -> String,
-    mut record: impl FnMut(Event),
-) {
-    for change in now.clusters.changed_since(&before.clusters) {
-        for (address, health) in change.now.into_iter().flatten() {
-            let was = change.before.and_then(|it| it.get(address));
-            let event = |message| event(change.cluster, &label(change.cluster, *address), message);
-            match (was == Some(&Health::Unhealthy), health) {
-                (false, Health::Unhealthy) => {
-                    record(event("fails its health checks").with_severity(Severity::Warning));
-                }
-                (true, Health::Healthy) => record(event("passes its health checks again")),
-                _ => {}
+/// A failure or a recovery.
+struct Change {
+    cluster: Arc<str>,
+    address: SocketAddr,
+    has_failed: bool,
+}
+
+impl Failing {
+    /// An instance that restarts is absent for a while, so a recovery need not follow its failure
+    /// directly.
+    fn update(
+        &mut self,
+        before: &HealthView,
+        now: &HealthView,
+        is_news: impl Fn(&str, SocketAddr) -> bool,
+    ) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for change in now.clusters.changed_since(&before.clusters) {
+            for (&address, health) in change.now.into_iter().flatten() {
+                let was = change.before.and_then(|it| it.get(&address));
+                let cluster = Arc::clone(change.cluster);
+                let key = (Arc::clone(&cluster), address);
+                let has_failed = match health {
+                    Health::Unhealthy if was != Some(health) && is_news(&cluster, address) => {
+                        if self.0.len() >= FAILING_MAX {
+                            self.0.pop_first();
+                        }
+                        self.0.insert(key);
+                        true
+                    }
+                    Health::Healthy if self.0.remove(&key) => false,
+                    _ => continue,
+                };
+                changes.push(Change {
+                    cluster,
+                    address,
+                    has_failed,
+                });
             }
         }
+        changes
+    }
+}
+
+/// Whether this node should report that an endpoint is unhealthy. An instance's node reports its own
+/// verdicts, because no other can distinguish a failure from a planned stop.
+fn is_news(catalog: &Catalog, instances: &LocalInstances, key: &str, address: SocketAddr) -> bool {
+    let Some(cluster) = catalog.proxy.cluster(key) else {
+        return false;
+    };
+    let Some(service) = &cluster.service else {
+        return true;
+    };
+    let endpoint = cluster.endpoints.iter().find(|it| it.address == address);
+    match endpoint.and_then(|it| it.instance.as_ref()) {
+        Some(it) if it.node == *instances.node() => !instances.is_draining(&service.name, &it.id),
+        Some(_) => {
+            (catalog.condition(key, address)).is_some_and(|it| it != InstanceHealth::Unhealthy)
+        }
+        None => false,
     }
 }
 
@@ -118,17 +179,17 @@ mod tests {
             view.clusters.insert("default/web".into(), endpoints);
             view
         };
-        let before = view([Unknown, Healthy, Unhealthy, Unhealthy]);
-        let now = view([Healthy, Unhealthy, Healthy, Unhealthy]);
-        let mut lines = Vec::new();
-        let label = |_: &str, address: SocketAddr| address.to_string();
-        health_changes(&before, &now, label, |it| {
-            lines.push(format!("{} {}", it.subject, it.message));
-        });
-        let expected = [
-            "web 10.0.0.1:2 fails its health checks",
-            "web 10.0.0.1:3 passes its health checks again",
-        ];
-        assert_eq!(lines, expected);
+        let (mut failing, mut before) = (Failing::default(), HealthView::default());
+        // The last endpoint is stopped on purpose.
+        let mut step = |states| {
+            let now = view(states);
+            let changes = failing.update(&before, &now, |_, it| it.port() != 4);
+            before = now;
+            Vec::from_iter(changes.iter().map(|it| (it.address.port(), it.has_failed)))
+        };
+        assert_eq!(step([Unknown, Healthy, Unhealthy, Unhealthy]), [(3, true)]);
+        assert_eq!(step([Healthy, Unhealthy, Unhealthy, Healthy]), [(2, true)]);
+        assert_eq!(step([Healthy, Unknown, Healthy, Healthy]), [(3, false)]);
+        assert_eq!(step([Healthy; 4]), [(2, false)]);
     }
 }

@@ -4,11 +4,21 @@ use std::sync::Arc;
 
 use mesh_report::report::{InstanceProbe, Report, ReportRequest};
 use node_mesh::reports::ReportPart;
+use proxy_config::compiled::ResourceName;
 use proxy_server::health_check::LastCheck;
 
-use super::{LocalInstances, Phase, Row, active_probe};
+use super::{LocalInstances, Phase, Row, active_probe, holder};
 
 const NOT_READY: &str = "it does not listen, or fails its own health check";
+
+impl LocalInstances {
+    /// Whether the instance that serves the registration `id` is being stopped on purpose.
+    pub fn is_draining(&self, service: &ResourceName, id: &str) -> bool {
+        let table = self.0.table.borrow();
+        let entry = table.get(service).and_then(|it| holder(it, id));
+        entry.is_some_and(|it| it.phase == Phase::Draining)
+    }
+}
 
 impl ReportPart for LocalInstances {
     fn fill(&self, request: &ReportRequest, report: &mut Report) {

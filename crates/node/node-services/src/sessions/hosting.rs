@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use proxy_config::Address;
 use proxy_config::compiled::{self, ProbeMode, ResourceName};
-use proxy_server::HostedInstance;
 use service_local::protocol::{Instance, Listen, NodeMessage};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
+use super::drain::{self, Drain};
 use super::hazards::{self, HIDDEN_REMEDY};
 use super::listener_owner::{Listener, OwnSocket, OwnerCheck};
 use super::peer::Peer;
 use super::request::{Offer, offers};
+use super::trial::Trial;
 use super::warnings::{Origin, Warnings, one_line};
 use crate::catalog::Catalog;
 use crate::instances::{
@@ -31,11 +32,8 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SLOW_START: Duration = Duration::from_secs(5);
 /// How long a healthy instance waits for a response from the store before it starts without one.
 const REGISTRATION_WAIT: Duration = Duration::from_secs(3);
-/// How long event streams and gRPC streams, which may end by themselves, delay the stop of a
-/// Service's last instance.
-const STREAM_DRAIN: Duration = Duration::from_secs(10);
-/// How long tunnels delay that stop, and how long streams and tunnels outlast it.
-const STREAM_GRACE: Duration = Duration::from_secs(1);
+/// How often the calls to a new release are judged.
+const TRIAL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The instance of a session.
 pub(super) struct Hosting<'a> {
@@ -88,74 +86,71 @@ struct WatchedPort<'a> {
 impl Hosting<'_> {
     /// Hosts the instance, and starts over each time that the holder has restarted its command.
     pub(super) async fn run(self) -> Infallible {
+        let mut trial = Trial::new();
         loop {
             let resumes = self.peer.reported.borrow().resumes;
             let mut resumed = pin!(self.peer.until(|it| it.resumes != resumes));
             tokio::select! {
                 biased;
                 () = &mut resumed => {}
-                () = self.host_and_drain() => resumed.await,
+                () = self.host_and_drain(&mut trial) => resumed.await,
             }
+            trial = trial.next();
         }
     }
 
     /// Hosts the instance until the holder asks for a drain, and then drains it.
-    async fn host_and_drain(&self) {
+    async fn host_and_drain(&self, trial: &mut Trial) {
         let ports = offers(self.instance).into_iter();
         let mut ports: Vec<_> = ports.map(|offer| WatchedPort::new(self, offer)).collect();
         let mut hosted = None;
         tokio::select! {
             biased;
             () = self.peer.until(|it| it.wants_drain) => {}
-            never = self.follow(&mut ports, &mut hosted) => match never {},
+            never = self.follow(&mut ports, &mut hosted, trial) => match never {},
         }
         self.report(Condition::default(), &mut None).await;
-        let Some(hosted) = hosted else {
+        let mut drain = Drain::begin(self.service, self.catalog, self.instance.drain_timeout);
+        let mut has_waited = false;
+        while hosted.iter().any(|it| drain.keeps_serving(&it.instance)) {
+            has_waited = true;
+            sleep(drain::CHECK_INTERVAL).await;
+            for port in &mut ports {
+                port.check().await;
+            }
+            // Nothing waits for the instance to be ready any more.
+            let _ = self.update(&mut hosted, &ports);
+        }
+        if has_waited {
+            drain.end_stream_time();
+        }
+        let Some(Hosted { instance, .. }) = &hosted else {
             return self.peer.send(NodeMessage::Drained).await;
         };
-        let instance = &hosted.instance;
-        instance.withdraw().await;
-        tokio::select! {
-            () = instance.finished() => {}
-            () = self.until_streams_block_service(instance) => {}
-        }
+        drain.withdraw(instance).await;
         self.peer.send(NodeMessage::Drained).await;
-        // The command may close its streams properly, but many servers would wait for them.
-        if timeout(STREAM_GRACE, instance.finished()).await.is_err() {
-            instance.calls().for_each(HostedInstance::end_streams);
-            instance.finished().await;
-        }
+        Drain::close_streams(instance).await;
     }
 
-    /// Streams may never finish, and without another instance the Service is down while the drain
-    /// waits for them.
-    async fn until_streams_block_service(&self, instance: &LocalInstance) {
-        let started = Instant::now();
-        let has_only_streams = || instance.calls().all(HostedInstance::has_only_streams);
-        let has_only_tunnels = || instance.calls().all(HostedInstance::has_only_tunnels);
-        loop {
-            // A unary gRPC call looks like a stream for a moment, so check twice.
-            let had_only_streams = has_only_streams();
-            sleep(STREAM_GRACE).await;
-            if had_only_streams
-                && has_only_streams()
-                && (has_only_tunnels() || started.elapsed() >= STREAM_DRAIN)
-                && let Some(service) = self.catalog.config().services.get(self.service)
-                && !self
-                    .catalog
-                    .instances_of(service)
-                    .iter()
-                    .any(|it| it.condition.is_eligible())
-            {
-                return;
-            }
-        }
+    /// Returns whether the command is a new release that awaits its verdict.
+    fn judge(&self, trial: &mut Trial, hosted: Option<&Hosted>) -> bool {
+        let Some(settings) = self.settings else {
+            return false;
+        };
+        trial.is_service_up = hosted.is_some_and(|it| it.instance.passes_probe())
+            || self.catalog.has_eligible(self.service, None);
+        let is_listed =
+            |it: &&Hosted| it.state() != InstanceState::Starting || it.is_store_unavailable();
+        hosted
+            .filter(is_listed)
+            .is_some_and(|it| trial.advance(&it.instance, settings))
     }
 
     async fn follow(
         &self,
         ports: &mut [WatchedPort<'_>],
         hosted: &mut Option<Hosted>,
+        trial: &mut Trial,
     ) -> Infallible {
         let source = self.warnings.source(Origin::Node);
         let (mut reports, mut sent) = (self.peer.reported.clone(), None);
@@ -191,7 +186,10 @@ impl Hosting<'_> {
                 sent = Some(message.clone());
                 self.peer.send(message).await;
             }
-            let interval = waited.map_or(MAX_CHECK_INTERVAL, |waited| waited / 10);
+            let mut interval = waited.map_or(MAX_CHECK_INTERVAL, |waited| waited / 10);
+            if self.judge(trial, hosted.as_ref()) {
+                interval = interval.min(TRIAL_INTERVAL);
+            }
             tokio::select! {
                 () = sleep(interval.clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL)) => {}
                 Ok(()) = reports.changed() => {}

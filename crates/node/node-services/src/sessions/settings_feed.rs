@@ -93,6 +93,9 @@ impl<'a> SettingsFeed<'a> {
         if let Some(order) = offer.order {
             self.peer.send(NodeMessage::RestartOrder(order)).await;
         }
+        if let Some(verdict) = offer.verdict {
+            self.peer.send(NodeMessage::Verdict(verdict)).await;
+        }
         if offer.is_permitted {
             let version = version.clone();
             self.peer.send(NodeMessage::Restart { version }).await;

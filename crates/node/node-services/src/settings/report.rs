@@ -36,7 +36,10 @@ impl ReportPart for LocalSettings {
                 has_exited: member.ended.is_some(),
                 listen: Some(member.listen.clone()).filter(|it| !it.is_empty()),
                 restarts: own.restarts,
-                restart_failure: own.restart_failure,
+                restart_failure: own
+                    .restart_failure
+                    .or_else(|| member.verdict()?.clone().err()),
+                passed_traffic_check: member.verdict().map(Result::is_ok),
                 late_exit: own.late_exit,
                 release: own.release,
                 is_restarting: member.is_restarting(),

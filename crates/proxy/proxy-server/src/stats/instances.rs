@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
-use mesh_report::report::Counters;
+use mesh_report::report::{Counters, Traffic};
 use parking_lot::{Mutex, MutexGuard};
 use proxy_config::compiled::ResourceName;
 use tokio::sync::Notify;
@@ -143,9 +143,23 @@ impl HostedInstance {
         self.in_flight() <= tunnels + self.state.streams.load(Ordering::SeqCst)
     }
 
-    /// Whether every call in flight is a tunnel or a TCP connection.
-    pub fn has_only_tunnels(&self) -> bool {
-        self.in_flight() <= self.state.tunnels.load(Ordering::SeqCst)
+    /// Whether an event stream or a gRPC stream is in flight.
+    pub fn has_streams(&self) -> bool {
+        self.state.streams.load(Ordering::SeqCst) > 0
+    }
+
+    /// Whether a tunnel or a TCP connection is open.
+    pub fn has_tunnels(&self) -> bool {
+        self.state.tunnels.load(Ordering::SeqCst) > 0
+    }
+
+    /// The calls of all callers, including those in flight.
+    pub fn traffic(&self) -> Traffic {
+        let mut sum = Traffic::default();
+        for call in self.state.calls.get().into_iter().flat_map(CallStats::read) {
+            sum.add(&call.traffic);
+        }
+        sum
     }
 
     /// Resets the streams that are in flight, except TCP connections.

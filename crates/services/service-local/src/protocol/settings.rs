@@ -117,6 +117,18 @@ pub struct RestartOrder {
     pub restarts: u32,
     /// It starts with the version that it was offered, and otherwise with the one that it has.
     pub takes_offer: bool,
+    /// Its trial lasts until the node sends a [`Verdict`], or the session ends.
+    #[serde(default)]
+    pub awaits_verdict: bool,
+}
+
+/// What the calls to a command show about the release that a [`RestartOrder`] has started.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verdict {
+    /// As in the order.
+    pub restarts: u32,
+    /// Why the command must return to its previous release, if it must.
+    pub failure: Option<String>,
 }
 
 /// How far a command is with the version that it was offered.

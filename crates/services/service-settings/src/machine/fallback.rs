@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use service_local::protocol::{Evidence, Proof};
+use service_local::protocol::{Evidence, Proof, Verdict};
 
 use super::{
     Action, BLAME_PERIOD, Failures, Health, Machine, Next, Probation, Release, Remedy, Stage,
@@ -62,6 +62,16 @@ impl Machine {
             self.health = Health::Unhealthy;
         }
         next.map(|it| self.stage = Stage::Stopping(it)).is_some()
+    }
+
+    /// Takes the node's verdict on the release that the last order has started.
+    pub fn verdict(&mut self, verdict: &Verdict) {
+        if let Some(probation) = self.probation.as_mut().filter(|it| it.awaits_verdict)
+            && self.restarts.checked_sub(1) == Some(verdict.restarts)
+        {
+            probation.awaits_verdict = false;
+            self.rejection.clone_from(&verdict.failure);
+        }
     }
 
     /// How long a command that has stopped waits for its start. A fix ends the wait.
@@ -199,7 +209,8 @@ impl Machine {
 
     /// Undoes the last change: the release, or else the version.
     fn fall_back(&mut self, probation: &mut Probation, reason: &str) -> Option<Next> {
-        probation.failures = Failures::default();
+        (probation.failures, probation.awaits_verdict) = (Failures::default(), false);
+        self.rejection = None;
         let is_deployment = self.is_deployment(probation);
         if is_deployment {
             self.restart_failure = Some(reason.to_owned());
@@ -228,12 +239,18 @@ impl Machine {
         match self.health {
             Health::Unknown => None,
             Health::Unhealthy => (remedy != Remedy::None).then(|| since + rules.start_timeout),
+            Health::Healthy(_) if self.probation.is_some_and(|it| it.awaits_verdict) => None,
             Health::Healthy(healthy) => Some(since.max(healthy) + rules.min_healthy_time),
         }
     }
 
     /// Ends a trial or a probation that is due.
     pub(super) fn judge(&mut self, now: Instant) -> Option<Action> {
+        if let Some(reason) = self.rejection.take()
+            && self.exited(false, reason, now)
+        {
+            return Some(Action::Restart);
+        }
         if self.trial_end().is_some_and(|end| end <= now) {
             if !self.is_healthy() {
                 return self.time_out(now);

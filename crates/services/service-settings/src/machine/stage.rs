@@ -47,6 +47,8 @@ pub(super) struct Probation {
     pub(super) is_induced: bool,
     /// The change is `skein restart`.
     pub(super) is_ordered: bool,
+    /// The node has yet to judge the calls to that release, so its trial cannot pass.
+    pub(super) awaits_verdict: bool,
     /// The command was running with the same version before.
     pub(super) keeps_version: bool,
     pub(super) has_tried_offer: bool,
@@ -75,6 +77,7 @@ impl Probation {
             until: now + BLAME_PERIOD,
             is_induced: true,
             is_ordered: false,
+            awaits_verdict: false,
             keeps_version: false,
             has_tried_offer: true,
             has_passed: false,

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use proptest::prelude::*;
-use service_local::protocol::{Evidence, SettingBytes};
+use service_local::protocol::{Evidence, SettingBytes, Verdict};
 
 use self::Input::{Crash, Permit, Stopped, Wait};
 use super::*;
@@ -346,6 +346,7 @@ fn new_settings_do_not_bring_a_failed_release_back() {
     machine.order(RestartOrder {
         restarts: 0,
         takes_offer: true,
+        awaits_verdict: false,
     });
     assert_eq!(machine.poll(now, |_| true), Some(Action::Restart));
     assert_eq!(machine.start(now), Release::Current);
@@ -355,6 +356,65 @@ fn new_settings_do_not_bring_a_failed_release_back() {
     machine.permit(Some("2"));
     assert_eq!(machine.poll(now, |_| true), Some(Action::Restart));
     assert_eq!(machine.start(now), Release::Previous);
+}
+
+/// An instance whose new release has been healthy for a minute, without a verdict.
+fn awaiting_verdict() -> (Machine, Instant) {
+    let subject = Subject {
+        is_instance: true,
+        ..Subject::default()
+    };
+    let now = Instant::now();
+    let mut machine = Machine::new(subject, Offer::default(), History::default(), None, now);
+    machine.order(RestartOrder {
+        restarts: 0,
+        takes_offer: true,
+        awaits_verdict: true,
+    });
+    assert_eq!(machine.poll(now, |_| true), Some(Action::Restart));
+    assert_eq!(machine.start(now), Release::Current);
+    machine.set_health(Some(true), now);
+    let now = now + Duration::from_secs(60);
+    assert_eq!(machine.poll(now, |_| true), None);
+    assert!(machine.state().is_restarting && !machine.is_release_proven());
+    (machine, now)
+}
+
+#[test]
+fn a_rejected_release_gives_way_to_the_previous_one_once() {
+    let (mut machine, now) = awaiting_verdict();
+    let rejection = |restarts| Verdict {
+        restarts,
+        failure: Some("errors".to_owned()),
+    };
+    machine.verdict(&rejection(1));
+    assert_eq!(machine.poll(now, |_| true), None);
+    machine.verdict(&rejection(0));
+    assert_eq!(machine.poll(now, |_| true), Some(Action::Restart));
+    assert_eq!(machine.start(now), Release::Previous);
+    machine.verdict(&rejection(0));
+    machine.set_health(Some(true), now);
+    assert_eq!(machine.poll(now + Duration::from_secs(5), |_| true), None);
+    let state = machine.state();
+    assert!(!state.is_restarting && state.restart_failure.as_deref() == Some("errors"));
+}
+
+#[test]
+fn a_trial_ends_after_a_good_verdict_or_the_loss_of_the_session() {
+    for has_verdict in [true, false] {
+        let (mut machine, now) = awaiting_verdict();
+        if has_verdict {
+            machine.verdict(&Verdict {
+                restarts: 0,
+                failure: None,
+            });
+        } else {
+            machine.set_health(None, now);
+            machine.set_health(Some(true), now);
+        }
+        assert_eq!(machine.poll(now + Duration::from_secs(5), |_| true), None);
+        assert!(machine.is_release_proven());
+    }
 }
 
 #[test]

@@ -54,6 +54,7 @@ pub(super) fn config(action: &str, request: Bytes, succeeded: bool) -> Option<Va
                 "holder": text(it.holder),
                 "force": it.force.then_some(true),
                 "retry": it.retry.then_some(true),
+                "skip_traffic_check": it.skip_traffic_check.then_some(true),
             })
         }),
         "Certificates/Renew" => read(

@@ -1,9 +1,12 @@
 //! One session's reports about its command.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use mesh_report::event::{Event, EventKind};
+use mesh_report::view::Severity;
 use proxy_config::compiled::ResourceName;
 use service_local::protocol::{SettingsPhase, SettingsState};
+use service_settings::deploy::Outcome;
 use service_settings::group::Group;
 use service_settings::member::{Condition, Member, Offer};
 use tokio::sync::watch;
@@ -38,6 +41,23 @@ impl Subscription {
         });
     }
 
+    /// The least time for the trial of the command that `started` then, if it awaits a verdict.
+    pub(crate) fn trial_time(&self, started: Instant) -> Option<Duration> {
+        let groups = self.settings.groups();
+        let group = groups.get(&self.service)?;
+        let member = group.members.get(&self.key)?;
+        member
+            .awaits_verdict(started)
+            .then(|| group.min_healthy_time())
+    }
+
+    pub(crate) fn set_verdict(&self, result: Result<(), String>) {
+        self.update(|member| {
+            member.set_verdict(result);
+            None
+        });
+    }
+
     /// Records that the holder has gone without ending its session.
     pub(crate) fn lose(&self) {
         self.update(|member| {
@@ -62,9 +82,6 @@ impl Subscription {
         };
         if state.was_killed && before.iter().any(|it| !it.was_killed) {
             record("did not stop in time, and was killed");
-        }
-        if state.restart_failure.is_some() && before.iter().any(|it| it.restart_failure.is_none()) {
-            record("failed after `skein restart`");
         }
         if let Some(report) = &state.late_exit
             && before.iter().any(|it| it.late_exit.is_none())
@@ -96,8 +113,29 @@ impl Subscription {
             if let Some(state) = change(member) {
                 self.set_state(group, state);
             }
+            if let Some(member) = group.members.get_mut(&self.key)
+                && let Some(outcome) = member.conclude_deploy()
+            {
+                self.record_deploy(&member.id, outcome);
+            }
             self.settings.0.changed.notify_one();
         }
+    }
+
+    fn record_deploy(&self, id: &str, outcome: Outcome) {
+        let (shared, author) = (&self.settings.0, outcome.author);
+        let release = outcome.release.as_deref().unwrap_or("a release");
+        let text = format!("{author} deployed {release} on {} ({id})", shared.node.name);
+        let event = |text| Event::new(EventKind::Deploy, &self.service, text);
+        let event = match outcome.failure {
+            Some(reason) => {
+                event(format!("{text}, and it failed: {reason}")).with_severity(Severity::Warning)
+            }
+            None => event(text),
+        };
+        shared
+            .events
+            .record(event.in_namespace(Some(&self.service.namespace)));
     }
 }
 
