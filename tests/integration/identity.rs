@@ -12,4 +12,5 @@ mod link;
 mod logins;
 mod membership;
 mod provisioning;
+mod removal;
 mod rotation;

@@ -26,6 +26,7 @@ const CA_FILE: &str = "ca.pem";
 const IDENTITY_FILE: &str = "identity.json";
 const GOSSIP_KEYS_FILE: &str = "gossip-keys";
 const SERVICES_FILE: &str = "services.pem";
+const REMOVED_FILE: &str = "removed";
 
 /// Why credentials could not be loaded or saved.
 #[derive(Debug, thiserror::Error)]
@@ -194,6 +195,29 @@ impl CredentialsDir {
         self.write(SERVICES_FILE, &pem)
     }
 
+    /// Whether the node was marked as removed while it had this identity in this mesh.
+    pub fn is_marked_removed(&self, credentials: &Credentials) -> bool {
+        let saved = fs::read_to_string(self.0.join(REMOVED_FILE));
+        saved.is_ok_and(|it| it == removal_mark(credentials))
+    }
+
+    /// Sets or clears that mark.
+    pub fn mark_removed(
+        &self,
+        credentials: &Credentials,
+        is_removed: bool,
+    ) -> Result<(), DirectoryError> {
+        if !self.is_set_up() || self.is_marked_removed(credentials) == is_removed {
+            return Ok(());
+        }
+        let (_lock, path) = (self.lock()?, self.0.join(REMOVED_FILE));
+        if is_removed {
+            self.write(REMOVED_FILE, &removal_mark(credentials))
+        } else {
+            fs::remove_file(&path).map_err(|error| write_error(&path, error))
+        }
+    }
+
     /// Deletes the directory, if it exists.
     pub fn remove(&self) -> Result<(), DirectoryError> {
         // An interrupted removal must not leave a directory that still counts as set up.
@@ -244,6 +268,11 @@ impl CredentialsDir {
         }
         atomic_file::replace(&path, text.as_bytes()).map_err(|error| write_error(&path, error))
     }
+}
+
+/// A rejoin changes the identity, and a recovery the mesh, so neither has to clear the mark.
+fn removal_mark(Credentials { profile, trust, .. }: &Credentials) -> String {
+    format!("{} {}\n", trust.mesh_id, profile.id)
 }
 
 fn write_error(path: &Path, error: io::Error) -> DirectoryError {

@@ -17,6 +17,12 @@ use proxy_config::compiled::ResourceName;
 
 /// Decides whether this node is ready.
 pub(crate) fn judge(status: &StatusHandle, active: &ActiveConfig, phase: Phase) -> Readiness {
+    // It can reach no instance, and gets no further config.
+    if status.is_leaving() {
+        return Readiness::NotReady(
+            "this node was removed from the mesh; stop it, or join again".to_owned(),
+        );
+    }
     // A server that lost its disk and founded an empty mesh must not get the old mesh's traffic.
     if let Some(warning) = status.mistaken_founding() {
         return Readiness::NotReady(warning);

@@ -9,6 +9,7 @@ mod assessment_log;
 mod attachment;
 mod local;
 mod peer_port;
+mod removal;
 mod replayer;
 mod reporters;
 mod restarts;

@@ -17,6 +17,7 @@ use node_base::state::info::NodeInfo;
 use node_base::state::record_cache::RecordCache;
 use node_config::cache::ConfigCache;
 use node_mesh::membership::secure::Enrolled;
+use node_mesh::reports::Reporters;
 use node_services::orphans;
 use node_trust::identity::adoption::Transition;
 use node_trust::identity::authority::Authority;
@@ -117,6 +118,7 @@ impl NodeIdentity {
         server: &StoreServer,
         keys: &DataKeys,
         gossip: &Arc<Gossip>,
+        reporters: &Reporters,
         tasks: &Tasks,
     ) -> Authority {
         let (options, keys) = (&info.options, keys.clone());
@@ -127,6 +129,7 @@ impl NodeIdentity {
         let output = self.verifier.attach(records.clone());
         let authority = Authority {
             audit: info.audit.clone(),
+            notices: Arc::new(reporters.clone()),
             server: server.clone(),
             records: records.clone(),
             keys: keys.clone(),

@@ -161,8 +161,14 @@ async fn serve_until_disk_fails(node: &Node, ports: &Ports, store: &Store, shutd
     node.tasks.spawn("member liveness", polls);
     let secure = node.identity.as_ref().map(|identity| {
         let keys = &node.data_plane.data_keys;
-        let authority =
-            identity.start_authority(&node.info, &server, keys, &node.gossip, &node.tasks);
+        let authority = identity.start_authority(
+            &node.info,
+            &server,
+            keys,
+            &node.gossip,
+            &node.reporters,
+            &node.tasks,
+        );
         (identity, authority)
     });
     ports.open_to_peers(&server);

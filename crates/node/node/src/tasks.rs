@@ -415,6 +415,7 @@ fn start_service_tasks(node: &Node) {
     let Some(identity) = node.identity.as_ref().map(|it| it.local.clone()) else {
         return;
     };
+    reports.add_part(Arc::new(identity.clone()));
     host.relay_keys_as(identity.clone());
     let issuer = (!node.info.is_agent()).then(|| issuer(node));
     let keeper = host.certificates.clone().run(identity.clone(), issuer);

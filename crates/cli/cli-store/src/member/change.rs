@@ -58,12 +58,13 @@ Examples:
   skein member remove 3f2a90c1d4e5b677 -o json
 
 The removal is refused unless most of the remaining voters are healthy. A leader transfers
-leadership first. A removed node that is still running keeps serving its current config. Its id is
-never accepted again; with an empty data directory it joins as a new member.
+leadership first. Move the node's traffic and stop it before you remove it. Its id is never accepted
+again; with an empty data directory it joins as a new member.
 
-With the built-in CA, the node is also locked out, and the keys that it held are rotated. To replace
-a failed node, remove it and join with a new token. Without the built-in CA, no removal is needed:
-start the replacement under the old name with an empty data directory.")]
+With the built-in CA, a node that still runs becomes unready. A second later it is locked out, so it
+reaches no Service, and the keys that it held are rotated. To replace a failed node, remove it and
+join with a new token. Without the built-in CA, no removal is needed: start the replacement under
+the old name with an empty data directory.")]
 pub struct Remove {
     /// Name or id of the member or agent
     member: String,
@@ -288,8 +289,8 @@ impl Report for ChangeReport {
         match self.change {
             "removed" => writeln!(
                 out,
-                "{name} ({id}) is no longer a member; it keeps serving its current config until \
-                 it is stopped, and can rejoin only with an empty data directory"
+                "{name} ({id}) is no longer a member; if it still runs, move its traffic and \
+                 stop it, because it gets no more config and reaches no Service"
             )?,
             "added" => writeln!(
                 out,

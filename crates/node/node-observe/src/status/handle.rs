@@ -226,6 +226,11 @@ impl StatusHandle {
             .contains(&self.sources.info.options.name, revision)
     }
 
+    /// Whether the mesh has removed this node, or is about to.
+    pub fn is_leaving(&self) -> bool {
+        self.sources.identity.iter().any(LocalIdentity::is_leaving)
+    }
+
     /// Set while this node fails the traffic that its peers serve.
     pub fn isolation(&self) -> Option<&'static str> {
         self.sources.standing.borrow().unready_reason

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use mesh_identity::{IdentityRecord, Trust, record_key};
 use model::NodeId;
 use node_base::audit::AuditLog;
@@ -33,6 +34,13 @@ pub struct Authority {
     pub identities: RecordCache<IdentityRecord>,
     pub presence: Presence,
     pub audit: AuditLog,
+    pub notices: Arc<dyn RemovalNotices>,
+}
+
+/// Reaches a node before it is locked out.
+pub trait RemovalNotices: Send + Sync {
+    /// Returns whether the node has become unready.
+    fn send<'a>(&'a self, node: &'a IdentityRecord) -> BoxFuture<'a, bool>;
 }
 
 impl Authority {

@@ -71,7 +71,8 @@ impl Keeper {
             Box::pin(follow_and_renew),
             Box::pin(finder::run(identity, &self.gossip)),
             apply(identity, &self.gossip),
-            save(identity)
+            save(identity),
+            Box::pin(follow_removal(identity))
         );
     }
 }
@@ -94,6 +95,29 @@ async fn apply(identity: &LocalIdentity, gossip: &Gossip) {
         }
         if changes.changed().await.is_err() {
             return;
+        }
+    }
+}
+
+/// Saves whether this node is leaving. If no lock-out follows, it asks the servers, because the
+/// removal may have failed.
+async fn follow_removal(identity: &LocalIdentity) {
+    let mut changes = identity.watch_leaving();
+    loop {
+        let is_leaving = changes.borrow_and_update().is_some();
+        let (directory, credentials) = (identity.directory().clone(), identity.credentials());
+        let saved = blocking::run(move || directory.mark_removed(&credentials, is_leaving)).await;
+        if let Err(error) = &saved {
+            tracing::error!(%error, "failed to save whether this node is a member; retrying");
+        }
+        let is_open = saved.is_err() || (is_leaving && !identity.is_removed());
+        tokio::select! {
+            _ = changes.changed() => {}
+            () = tokio::time::sleep(SAVE_RETRY_DELAY), if is_open => {
+                if is_leaving && !identity.is_removed() {
+                    renewal::catch_up(identity).await;
+                }
+            }
         }
     }
 }

@@ -23,6 +23,8 @@ use tokio::sync::watch;
 const REMOVED: &str = "this node was removed from the mesh and is locked out; to add it again \
                        with a new token, run `skein join --rejoin` on an agent, and on a server \
                        move its data directory aside and run `skein join`";
+/// How long after its notice a node may still be a member although it is being removed.
+const REMOVAL_TIME: Duration = Duration::from_secs(10);
 /// How long a call from another mesh is reported. That mesh repeats it within seconds.
 const OTHER_MESH_TIME: Duration = Duration::from_secs(15);
 
@@ -92,6 +94,8 @@ struct Inner {
     tls: Arc<MeshCredentials>,
     link: ServerLink,
     removed: watch::Sender<bool>,
+    /// Set from the notice of a removal, or from the lock-out, until the mesh accepts the node again.
+    leaving_since: watch::Sender<Option<Instant>>,
     problems: Mutex<Problems>,
     counters: Counters,
 }
@@ -130,7 +134,9 @@ impl LocalIdentity {
         if let Some(local) = credentials.profile.local_client_addr.clone() {
             link.redirect(client.advertise.clone(), local);
         }
+        let is_leaving = directory.is_marked_removed(&credentials);
         let identity = Self(Arc::new(Inner {
+            leaving_since: watch::Sender::new(is_leaving.then(Instant::now)),
             profile: credentials.profile.clone(),
             token_root: options.token_root,
             move_aside: move_aside_command(&node.data_dir),
@@ -207,6 +213,21 @@ impl LocalIdentity {
     /// Whether the mesh has removed this node's identity.
     pub fn is_removed(&self) -> bool {
         *self.0.removed.borrow()
+    }
+
+    /// Whether the mesh has removed this node, or is about to. This outlasts a restart.
+    pub fn is_leaving(&self) -> bool {
+        self.0.leaving_since.borrow().is_some()
+    }
+
+    /// Takes a server's notice that it is about to remove this node.
+    pub fn expect_removal(&self) {
+        tracing::warn!("this node is being removed, and is no longer ready");
+        self.0.leaving_since.send_replace(Some(Instant::now()));
+    }
+
+    pub(super) fn watch_leaving(&self) -> watch::Receiver<Option<Instant>> {
+        self.0.leaving_since.subscribe()
     }
 
     /// Waits until the mesh has removed this node's identity.
@@ -310,6 +331,12 @@ impl LocalIdentity {
     /// Records whether the mesh has removed this node, and logs a removal once.
     pub(super) fn set_removed(&self, is_removed: bool) {
         let was_removed = self.0.removed.send_replace(is_removed);
+        self.0.leaving_since.send_if_modified(|since| match since {
+            None if is_removed => since.replace(Instant::now()).is_none(),
+            _ => since
+                .take_if(|it| !is_removed && (was_removed || it.elapsed() >= REMOVAL_TIME))
+                .is_some(),
+        });
         if is_removed && !was_removed {
             tracing::error!("{REMOVED}");
         }

@@ -2,7 +2,7 @@
 //!
 //! A server leaves in four steps: its departure is recorded, it leaves the store cluster, the
 //! leader revokes it, and the leader rotates the keys. `docs/internals/decisions/0009-identity.md` explains
-//! the order.
+//! the order. A node becomes unready just before it is revoked, if it responds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use node_base::leader::{Term, while_leader};
 use store_api::verdict::Proposed;
 use store_mvcc::Image;
 use store_server::MemberRemoval;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::identity::authority::Authority;
@@ -28,7 +28,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After this long, a server that is still a member stays one: its removal has failed.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a request waits for the leader's revocation, which happens in any case.
-const REVOCATION_WAIT: Duration = Duration::from_secs(2);
+const REVOCATION_WAIT: Duration = Duration::from_secs(3);
+/// How long a node may take to become unready. After that, it is revoked all the same.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long it then keeps its access, so that a load balancer can notice.
+const UNREADY_TIME: Duration = Duration::from_secs(1);
 
 /// Removes `identity`. A server also leaves the store cluster, unless that would lose the quorum.
 pub(crate) async fn remove(authority: &Authority, identity: &IdentityRecord) -> Result<(), Status> {
@@ -197,6 +201,13 @@ async fn rotate_data_key(authority: &Authority) {
 }
 
 async fn revoke(authority: &Authority, id: IdentityId) -> Result<(), Status> {
+    // With a quorum, and after a server has left the store cluster, the removal is not refused.
+    let identity = stored::identity(&authority.records.image().await?, id);
+    if let Some(node) = identity.filter(|it| it.value.role.is_node())
+        && timeout(NOTICE_TIMEOUT, authority.notices.send(&node.value)).await == Ok(true)
+    {
+        sleep(UNREADY_TIME).await;
+    }
     let prepare = |image: &Image| match stored::identity(image, id) {
         Some(identity) => Ok((revocation(image, &identity)?, Some(identity.value))),
         None => Ok((Change::new(), None)),
