@@ -164,10 +164,19 @@ class Deployment:
     def start_instances(self, place: str) -> None:
         # Forward auth dials the machine's loopback, where the isolated `web` cannot be reached.
         self.nodes[place].host.start("sessions", "python3", HERE / "apps/web.py", 8000)
+        current = self.link_release(place, ".")
         for name, (places, port, command) in INSTANCES.items():
             if place in places:
                 flags = [f"--port={port}", *(["--isolate"] if name in ISOLATED else [])]
+                flags += [f"--working-dir={current}"] if name == "api" else []
                 self.nodes[place].host.start(name, "skein", "run", name, *flags, "--", *command, port)
+
+    def link_release(self, place: str, directory: str) -> Path:
+        """Sets the release that `api` takes at its next start, relative to the machine's home."""
+        link = self.nodes[place].host.home / "current"
+        link.unlink(missing_ok=True)
+        link.symlink_to(directory)
+        return link
 
     def start_worker(self, place: str) -> None:
         self.clients.start("worker", self.nodes[place].host, [place])

@@ -1,10 +1,14 @@
 """Changes to the settings of `api`, which notes the generation and the currency of each start."""
 
 import re
+import ssl
 import time
+from concurrent.futures import ThreadPoolExecutor
 
+from clients import AGENT
 from deployment import Deployment
 from harness.checks import check, check_equal, confirm, passed, until
+from harness.client import request
 
 FILE = "config/settings.yaml"
 
@@ -47,6 +51,30 @@ def restart_instances(deployment: Deployment) -> None:
     [api] = deployment.laptop.json("services", "api")["services"]
     releases = {it["release"] for it in api["holders"]}
     check_equal("the releases of api", releases, {str(it.host.home.resolve()) for it in deployment.nodes.values()})
+
+
+def deploy_bad_release(deployment: Deployment) -> None:
+    """The release passes its probe, and fails a path that only this step requests."""
+    laptop, before = deployment.laptop, starts(deployment)
+    for place, node in deployment.nodes.items():
+        (node.host.home / "bad").mkdir(exist_ok=True)
+        (node.host.home / "bad/broken").touch()
+        (node.host.home / "bad/api-starts").unlink(missing_ok=True)
+        deployment.link_release(place, "bad")
+    tls = ssl.create_default_context(cafile=laptop.home / "site-root.pem")
+    url, key = f"https://{deployment.nodes[AGENT].ip}/v1/report", {"x-api-key": "reference-partner-key"}
+    with ThreadPoolExecutor() as pool:
+        deploy = pool.submit(laptop.attempt, "skein", "restart", "api", "--timeout=60s")
+        while not deploy.done():
+            request(url, host="shop.internal", headers=key, tls=tls)
+    done = deploy.result()
+    for place in deployment.nodes:
+        deployment.link_release(place, ".")
+    check(done.returncode == 1 and "calls failed" in done.stderr, f"the deploy was not stopped: {done}")
+    until("the instance is back in its previous release", lambda: starts(deployment) != before)
+    deployment.wait_for_instances()
+    harmed = [place for place, node in deployment.nodes.items() if (node.host.home / "bad/api-starts").exists()]
+    confirm(len(harmed) == 1, f"a release whose calls fail has reached only one instance: {harmed}")
 
 
 def check_secret(deployment: Deployment) -> None:

@@ -37,6 +37,7 @@ def one_round(spared: Collection[str] = ()) -> dict[str, Step]:
         "rotate-ca": rotate_ca,
         "roll-out": roll_out,
         "settings": change_settings,
+        "bad-deploy": bad_deploy,
         **({} if spared else {"greedy-clients": greedy_clients, "restore": restore}),
     }
 
@@ -182,6 +183,13 @@ def change_settings(deployment: Deployment, _judge: Judge) -> None:
     settings.roll_out_crash(deployment)
     settings.restart_instances(deployment)
     settings.check_secret(deployment)
+
+
+def bad_deploy(deployment: Deployment, judge: Judge) -> None:
+    judge.accept_error_rates()
+    settings.deploy_bad_release(deployment)
+    # Until a restart has passed, `doctor` reports the instance that has returned.
+    settings.restart_instances(deployment)
 
 
 def greedy_clients(deployment: Deployment, judge: Judge) -> None:

@@ -1,6 +1,6 @@
 // The services `api`, which speaks HTTP/2, and `billing`. It reports its caller, echoes gRPC calls, and serves every
 // request, so only Skein can refuse one.
-const { appendFileSync, readFileSync } = require("node:fs");
+const { appendFileSync, existsSync, readFileSync } = require("node:fs");
 const { buffer } = require("node:stream/consumers");
 
 const [protocol, port] = process.argv.slice(2);
@@ -13,12 +13,20 @@ if (protocol === "http2") {
   new Intl.NumberFormat("en", { style: "currency", currency: CURRENCY });
 }
 
+// A bad release fails one path, which the steady clients do not use.
+const brokenPath = existsSync("broken") ? "/v1/report" : null;
+
 const server = require(`node:${protocol}`).createServer((request, response) => {
   const { headers } = request;
   if (headers["content-type"]?.match(/^application\/grpc($|\+)/)) {
     response.setHeader("content-type", "application/grpc");
     response.addTrailers({ "grpc-status": "0" });
     buffer(request).then((body) => response.end(body), () => response.destroy());
+    return;
+  }
+  if (request.url === brokenPath) {
+    response.statusCode = 500;
+    response.end();
     return;
   }
   const caller = headers["x-skein-caller"]?.split("/").pop();
