@@ -1,7 +1,6 @@
 //! Typed calls of `keyspb.Keys`: the history of applications' keys, and the store's usage.
 
 use bytes::Bytes;
-use key_document::Encoding;
 use store_api::errors;
 use store_api::etcdserverpb::kv_client::KvClient;
 use store_api::etcdserverpb::{PutRequest, PutResponse, TxnRequest, TxnResponse};
@@ -26,18 +25,6 @@ const RESPONSE_BYTES_MAX: usize = 32 << 20;
 const TXN_RESPONSE_BYTES_MAX: usize = 512 << 20;
 /// How many prefixes the error of a full store names.
 const LISTED_PREFIXES_MAX: usize = 3;
-
-/// The encoding that a `KeyPolicy` declares for all of `prefix`. A text prefix can contain JSON
-/// prefixes, which [`describe`] lists.
-pub async fn encoding(store: &Client, prefix: &[u8]) -> Result<Encoding, CommandError> {
-    let described = describe(store, prefix).await?;
-    let is_json = described.json_prefixes.iter().any(|it| it == prefix);
-    Ok(if is_json {
-        Encoding::Json
-    } else {
-        Encoding::Text
-    })
-}
 
 /// How the keys below `prefix` form a document. The caller must be allowed to read them.
 pub async fn describe(store: &Client, prefix: &[u8]) -> Result<DescribeResponse, ClientError> {

@@ -12,7 +12,8 @@ use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Output, escape};
 use key_document::{Conversion, Encoding};
 use store_api::keyspb::{HistoryRequest, Selection};
-use store_client::Client;
+use store_client::{Client, ClientError};
+use tonic::Code;
 
 use super::delivery::WaitFlag;
 use super::input::{Input, Target};
@@ -104,14 +105,14 @@ impl MeshCommand for Apply {
             false => Mode::Write,
         };
         plan.message = self.message.text;
+        let wait = self.wait.begin(&plan.selection.key, session).await?;
         match plan.execute(mode, session, output).await {
             // A closed output must not hide a follower that lacks the change.
             Err(error) if error.kind != ErrorKind::OutputClosed => Err(error),
-            shown => self
-                .wait
-                .run(self.source.prefix.as_bytes(), session, output)
-                .await
-                .and(shown),
+            shown => match wait {
+                Some(wait) => wait.run(session, output).await.and(shown),
+                None => shown,
+            },
         }
     }
 }
@@ -132,24 +133,33 @@ impl MeshCommand for Diff {
 impl Source {
     async fn plan(&self, session: &Session, output: &mut Output<'_>) -> Result<Plan, CommandError> {
         let (store, selection) = (session.store(), self.selection()?);
+        let json_prefixes = match self.values {
+            Some(_) => Vec::new(),
+            None => keys::describe(store, &selection.key).await?.json_prefixes,
+        };
         let conversion = match self.values {
             Some(Encoding::Text) => Conversion::ForcedText,
             Some(Encoding::Json) => Conversion::Json,
-            None => keys::encoding(store, &selection.key).await?.into(),
+            None if json_prefixes.contains(&selection.key) => Conversion::Json,
+            None => Conversion::Text,
         };
         let export_prefix = self.strip_prefix.as_deref();
+        let export_prefix = export_prefix
+            .map(|it| separated("--strip-prefix", it))
+            .transpose()?;
         let target = Target {
             prefix: selection.key.clone(),
-            export_prefix: export_prefix
-                .map(|it| separated("--strip-prefix", it))
-                .transpose()?,
+            export_prefix: export_prefix.clone(),
             conversion,
             mesh_flags: session.mesh().flags.clone(),
         };
         let paths = self.file.clone();
         let input = blocking(move || Input::read(&paths, &target)).await?;
-        if input.has_map && self.values.is_none() && conversion != Conversion::Json {
-            check_all_text(store, &selection, &input).await?;
+        if conversion == Conversion::Text {
+            check_all_text(&input, &json_prefixes)?;
+            if let Some(source) = &export_prefix {
+                check_copy(store, source, &selection.key, &input, &json_prefixes).await?;
+            }
         }
         for warning in &input.warnings {
             output.note(&format!("warning: {warning}"));
@@ -199,18 +209,44 @@ impl Source {
     }
 }
 
-/// Refuses to store text in a longer prefix that holds JSON, where `"4"` would become a number.
-async fn check_all_text(
-    store: &Client,
-    selection: &Selection,
-    input: &Input,
-) -> Result<(), CommandError> {
-    let json_prefixes = keys::describe(store, &selection.key).await?.json_prefixes;
-    let holds_json = |key: &&Bytes| json_prefixes.iter().any(|it| key.starts_with(it));
+fn holds_json(json_prefixes: &[Bytes], key: &[u8]) -> bool {
+    json_prefixes.iter().any(|it| key.starts_with(it))
+}
+
+/// Refuses to store a map's text in a longer prefix that holds JSON, where `"4"` would become a number.
+fn check_all_text(input: &Input, json_prefixes: &[Bytes]) -> Result<(), CommandError> {
+    let keys = input.values.keys();
     refuse_keys(
-        input.values.keys().filter(holds_json),
+        keys.filter(|key| input.has_map && holds_json(json_prefixes, key)),
         "a KeyPolicy declares these keys as JSON, but the rest of --prefix holds text; apply them \
          separately with the policy's prefix, or declare `values: json` for all of --prefix",
+    )
+}
+
+/// Refuses to copy the JSON values of `source` to text keys, where `false` would become `"false"`.
+async fn check_copy(
+    store: &Client,
+    source: &[u8],
+    prefix: &[u8],
+    input: &Input,
+    json_prefixes: &[Bytes],
+) -> Result<(), CommandError> {
+    let source_json = match keys::describe(store, source).await {
+        // The export may come from someone else, who can read that prefix.
+        Err(ClientError::Answered {
+            code: Code::PermissionDenied,
+            ..
+        }) => return Ok(()),
+        described => described?.json_prefixes,
+    };
+    let loses_type = |key: &&Bytes| {
+        let original = [source, &key[prefix.len()..]].concat();
+        holds_json(&source_json, &original) && !holds_json(json_prefixes, key)
+    };
+    refuse_keys(
+        input.values.keys().filter(loses_type),
+        "these keys hold JSON below --strip-prefix, but programs would get them as text; declare \
+         `values: json` for them in a KeyPolicy, or pass `--values json` to copy them anyway",
     )
 }
 
@@ -237,7 +273,7 @@ fn clash<'a>(given: &BTreeSet<Bytes>, extra: impl Iterator<Item = &'a Bytes>) ->
         .or_else(|| given.union(&extra).find(|key| has_keys_below(key, given)))?;
     Some(format!(
         "`{}` has both a value and keys below it, so programs cannot read the prefix as one \
-         document; keep only one of them, as with --prune",
+         document; remove one of them from the input, or pass --prune if only the store has it",
         escape::line(key)
     ))
 }
