@@ -12,6 +12,7 @@ mod examples;
 mod fallback;
 mod filters;
 mod findings;
+mod key_values;
 mod paths;
 mod requests;
 mod sites;
@@ -40,6 +41,7 @@ fn analyse(before: &ConfigSet, after: &ConfigSet) -> (Vec<Opening>, BTreeSet<Ope
     let changed = Vec::from_iter(after.changed_since(before));
     let mut findings = Findings::default();
     defaults::compare(before, after, &mut findings);
+    key_values::compare(before, after, &changed, &mut findings);
     transport::compare(before, after, &changed, &mut findings);
     calls::compare(before, after, &changed, &mut findings);
     requests::compare(before, after, &changed, &mut findings);

@@ -102,3 +102,63 @@ fn an_export_and_its_overrides_reach_another_prefix_in_one_revision() {
             .contains("nothing was pruned")
     );
 }
+
+#[test]
+fn a_copy_of_a_json_prefix_keeps_its_types() {
+    let mesh = Mesh::start(1);
+    pipe(&mesh, "apply -f -", JSON_POLICY).ok();
+    pipe(&mesh, "kv apply -f - --prefix shop/", "debug: false").ok();
+    let export = pipe(&mesh, "kv export shop/", "").ok().stdout;
+    let copy = "kv apply -f - --strip-prefix shop/ --prefix prod/";
+    let error = pipe(&mesh, copy, &export).exits(3).stderr;
+    assert!(error.contains("prod/debug"), "{error}");
+    assert_eq!(document(&mesh, "prod/"), json!({}));
+
+    pipe(&mesh, &format!("{copy} --values json --dry-run"), &export).ok();
+    pipe(&mesh, "apply -f -", &JSON_POLICY.replace("shop", "prod")).ok();
+    pipe(&mesh, copy, &export).ok();
+    assert_eq!(document(&mesh, "prod/"), json!({"debug": false}));
+
+    // A text prefix may contain a JSON prefix, if its copy does.
+    let nested = export.replace("shop/", "a/shop/");
+    let copy = "kv apply -f - --strip-prefix a/ --prefix b/";
+    let declare = |parent: &str| {
+        let policy =
+            format!("{{kind: KeyPolicy, name: {parent}, prefix: {parent}/shop/, values: json}}");
+        pipe(&mesh, "apply -f -", &policy).ok();
+    };
+    declare("a");
+    pipe(&mesh, copy, &nested).exits(3);
+    declare("b");
+    pipe(&mesh, copy, &nested).ok();
+    assert_eq!(document(&mesh, "b/"), json!({"shop": {"debug": false}}));
+}
+
+#[test]
+fn a_prefix_stops_holding_json_only_if_that_is_accepted() {
+    let mesh = Mesh::start(1);
+    pipe(&mesh, "apply -f -", JSON_POLICY).ok();
+    pipe(&mesh, "kv apply -f - --prefix shop/", "debug: false").ok();
+    let as_text = JSON_POLICY.replace("values", "format");
+    for (command, input) in [
+        ("apply -f -", &*as_text),
+        ("apply -f -", &JSON_POLICY.replace("shop/", "shop/db/")),
+        ("config delete KeyPolicy/shop", ""),
+    ] {
+        let error = pipe(&mesh, command, input).exits(1).stderr;
+        assert!(error.contains("--accept "), "{error}");
+    }
+    pipe(
+        &mesh,
+        "apply -f -",
+        &JSON_POLICY.replace('}', ", max_size: 1MiB}"),
+    )
+    .ok();
+    // Another policy can take over.
+    let wider = "{kind: KeyPolicy, name: wider, prefix: s, values: json}";
+    pipe(&mesh, "apply -f -", &format!("{as_text}\n---\n{wider}")).ok();
+    assert_eq!(document(&mesh, "shop/"), json!({"debug": false}));
+
+    pipe(&mesh, "config delete KeyPolicy/wider --accept-impact", "").ok();
+    assert_eq!(document(&mesh, "shop/"), json!({"debug": "false"}));
+}

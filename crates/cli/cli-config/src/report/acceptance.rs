@@ -36,7 +36,7 @@ pub(crate) fn refusal(impact: &Impact) -> String {
     let fails = impact.rows.iter().any(|it| ids.contains(&it.id));
     let removes = |id: &String| id.split('-').next() == Some(REMOVED_FIELD);
     let harm = match (opens, fails) {
-        (true, _) if ids.iter().all(removes) => "remove fields of the Defaults",
+        (true, _) if ids.iter().all(removes) => "remove fields of the Defaults or a KeyPolicy",
         _ if impact.fails_other_namespaces => "fail traffic of namespaces that you may not read",
         (true, true) => "open access, and fail or redirect traffic that succeeds today",
         (true, false) => "open access",

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::findings::{Findings, Gap};
 
-/// The start of the id of a row for a field that the Defaults lose.
+/// The start of the id of a row for a field that the Defaults or a `KeyPolicy` lose.
 pub const REMOVED_FIELD: &str = "removed";
 
 pub(super) fn compare(before: &ConfigSet, after: &ConfigSet, findings: &mut Findings) {
