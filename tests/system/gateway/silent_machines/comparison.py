@@ -6,10 +6,19 @@ from dataclasses import replace
 from clients import Exchange
 from scenario import Scenario
 from trial import Record
-from verdict import delay
+from verdict import delay, repeated
 
 COLUMNS = ("Skein, defaults", "Skein with a `probe`", "HAProxy, tuned")
-FAULTS = (Scenario("off", 40), Scenario("cut", 5), Scenario("stall", 40), Scenario("hang", 90, outlier=True))
+FAULTS = (
+    Scenario("off", 40),
+    Scenario("off", 12, route="timeout"),
+    Scenario("cut", 5),
+    Scenario("keepalive", 8),
+    Scenario("freeze", 20),
+    Scenario("stall", 40),
+    Scenario("hang", 90, outlier=True),
+    Scenario("restart", 2, 1, route="patient"),
+)
 TRIALS = [*FAULTS, *(replace(it, probe=True) for it in FAULTS), *(replace(it, proxy="haproxy") for it in FAULTS)]
 
 
@@ -28,6 +37,18 @@ def measure(record: Record) -> dict[str, str]:
     lost_streams = f"{sum(not it.woke for it in streams)} of {len(streams)}"
     if fault == "cut":
         return {"The network is cut for 5 s: streams lost": lost_streams}
+    if fault == "keepalive":
+        twice = repeated(record, record.scenario.methods)
+        return {"Keepalive probes are dropped: requests sent twice": str(len(twice))}
+    if fault == "freeze":
+        longest = max(delay(record, it) for it in record.requests if it.kind == "GET")
+        return {
+            "The machine freezes for 20 s: longest delay of a GET": seconds(longest),
+            "The machine freezes for 20 s: writes sent twice": str(len(repeated(record, ("POST", "PUT", "DELETE")))),
+        }
+    if fault == "restart":
+        later = [it for it in record.requests if origin < it.start < record.back]
+        return {"The only endpoint restarts for 2 s, with ten retries: new requests that fail": failures(later)}
     if fault == "stall":
         row = "The application pauses for 40 s: requests lost; streams lost"
         return {row: f"{sum(it.failed for it in record.requests)}; {lost_streams}"}
@@ -43,6 +64,11 @@ def measure(record: Record) -> dict[str, str]:
         }
     during = [it for it in record.requests if it.start < record.repaired]
     gets, posts = ([it for it in during if it.kind == kind] for kind in ("GET", "POST"))
+    if record.scenario.route == "timeout":
+        # HAProxy has no timeout for all attempts together.
+        new = [it for it in gets if it.start > origin]
+        late = sum(it.failed or it.end - it.start > 5 for it in new)
+        return {"Power off, with `timeout: 5s`: new GETs that fail": f"{late} of {len(new)}"}
     lost = [it for it in posts if it.failed]
     return {
         "Power off: GETs that fail": failures(gets),

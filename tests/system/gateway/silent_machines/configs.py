@@ -59,7 +59,7 @@ def skein(it: Scenario, machines: Sequence[Machine]) -> str:
     return "\n---\n".join(map(json.dumps, resources))
 
 
-def haproxy(machines: Sequence[Machine]) -> str:
+def haproxy(scenario: Scenario, machines: Sequence[Machine]) -> str:
     servers = "\n".join(f"  server {it.name} {it.address}:{UPSTREAM_PORT}" for it in machines)
     return f"""
 global
@@ -72,7 +72,7 @@ listen web
   timeout check 1s
   timeout client 5m
   timeout server 5m
-  retries 3
+  retries {10 if scenario.route == "patient" else 3}
   option redispatch 1
   retry-on conn-failure empty-response response-timeout
   http-request disable-l7-retry if METH_POST

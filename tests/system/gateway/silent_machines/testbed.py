@@ -102,7 +102,8 @@ class Testbed:
         self._names = {configs.host_name(it): it.address for it in machines}
         self.lookups = start_resolver(bridge.gateway, self._names, DNS_TTL) if scenario.fault == "move" else []
         if scenario.proxy == "haproxy":
-            self.entry.start("haproxy", "haproxy", "-f", self.entry.write("haproxy.cfg", configs.haproxy(machines)))
+            config = self.entry.write("haproxy.cfg", configs.haproxy(scenario, machines))
+            self.entry.start("haproxy", "haproxy", "-f", config)
         else:
             self._start_mesh(configs.skein(scenario, machines))
         until("the proxy listens", lambda: not is_refused(self.entry.address, PROXY_PORT))
