@@ -23,6 +23,9 @@ enum Treatment {
 }
 
 const MANY: usize = usize::MAX;
+/// Skein's default limits.
+const REQUEST_HEAD_BYTES: u64 = 60 * 1024;
+const RESPONSE_HEAD_BYTES: u64 = 64 * 1024;
 const BLOCKS: [&str; 9] = [
     "http",
     "stream",
@@ -87,19 +90,20 @@ const TABLE: &[(Treatment, &str)] = &[
          request_pool_size client_body_buffer_size client_body_temp_path \
          client_body_in_single_buffer client_body_in_file_only client_header_buffer_size \
          large_client_header_buffers underscores_in_headers ignore_invalid_headers \
-         chunked_transfer_encoding http2 http2_* http3_* quic_* resolver_timeout \
+         chunked_transfer_encoding=on http2 http2_* http3_* quic_* resolver_timeout \
          proxy_http_version proxy_buffer_size proxy_buffers proxy_busy_buffers_size proxy_temp_* \
          proxy_max_temp_file_size proxy_socket_keepalive proxy_pass_header proxy_ignore_headers \
-         proxy_cache_* proxy_no_cache proxy_ssl_server_name proxy_ssl_session_reuse \
-         grpc_buffer_size grpc_socket_keepalive grpc_ssl_server_name fastcgi_* uwsgi_* scgi_* \
+         proxy_cache_* proxy_no_cache proxy_ssl_server_name=on proxy_ssl_session_reuse \
+         grpc_buffer_size grpc_socket_keepalive grpc_ssl_server_name=on fastcgi_* uwsgi_* scgi_* \
          gzip_* brotli_* ssl_session_* ssl_dhparam ssl_prefer_server_ciphers ssl_buffer_size \
          ssl_stapling_* limit_req_log_level limit_conn_log_level autoindex_* sub_filter_* \
-         absolute_redirect port_in_redirect=on charset_types msie_padding preread_* ntlm \
+         absolute_redirect=on port_in_redirect=on charset_types msie_padding preread_* ntlm \
          source_charset=utf-8 etag=on merge_slashes=on \
          proxy_pass_request_headers=on proxy_pass_request_body=on autoindex=off \
          proxy_cache=off proxy_store=off ssi=off ssl_stapling=off ssl_early_data=off mirror=off \
          modsecurity=off server_name_in_redirect=off disable_symlinks=off limit_rate=0 \
-         recursive_error_pages=off proxy_ignore_client_abort=off",
+         recursive_error_pages=off proxy_ignore_client_abort=off gzip_vary=on gzip_proxied=any \
+         gzip_disable=msie6 ssl_session_tickets=on",
     ),
     (
         Differs(
@@ -135,7 +139,10 @@ const TABLE: &[(Treatment, &str)] = &[
         "send_timeout client_body_timeout proxy_send_timeout grpc_send_timeout",
     ),
     (
-        Differs(Behavior, "names are resolved by the node's resolvers"),
+        Differs(
+            Behavior,
+            "names are resolved by the node's resolvers, when their TTL expires or a connect fails",
+        ),
         "resolver",
     ),
     (
@@ -155,6 +162,35 @@ const TABLE: &[(Treatment, &str)] = &[
             "a redirect to a path keeps the port that the client sent",
         ),
         "port_in_redirect",
+    ),
+    (
+        Differs(
+            Behavior,
+            "only a redirect to a fixed path stays relative, and others get the request's scheme and host; list any load balancer that ends TLS in `trusted_proxies`",
+        ),
+        "absolute_redirect",
+    ),
+    (
+        Differs(Behavior, "a response of unknown length is sent chunked"),
+        "chunked_transfer_encoding",
+    ),
+    (
+        Differs(Behavior, "an upstream that has a name gets it as SNI"),
+        "proxy_ssl_server_name grpc_ssl_server_name",
+    ),
+    (
+        Differs(
+            Behavior,
+            "every client that accepts a compressed response gets one, with `Vary: Accept-Encoding`",
+        ),
+        "gzip_vary gzip_proxied gzip_disable",
+    ),
+    (
+        Differs(
+            Behavior,
+            "Skein issues session tickets, with keys that it rotates",
+        ),
+        "ssl_session_tickets",
     ),
     (
         Differs(Behavior, "bandwidth is not limited"),
@@ -240,6 +276,21 @@ fn treatment(directive: &Directive, parent: &str) -> Treatment {
         && matches!(&directive.args[..], [to, from] if !from.contains(to.as_str()))
     {
         return Ignored;
+    }
+    let exceeds = |index, max| parse_size(directive.arg(index)).is_some_and(|size| size > max);
+    if name == "large_client_header_buffers" && exceeds(1, REQUEST_HEAD_BYTES) {
+        return Differs(
+            Behavior,
+            "a request head above 60 KiB gets a 431; set `max_head_size` in the Defaults",
+        );
+    }
+    if matches!(&**name, "proxy_buffer_size" | "grpc_buffer_size")
+        && exceeds(0, RESPONSE_HEAD_BYTES)
+    {
+        return Differs(
+            Behavior,
+            "a response head above 64 KiB becomes a 502; set the Cluster's `max_response_head_size`",
+        );
     }
     let exact = [
         format!("{name}={}", directive.arg(0).to_ascii_lowercase()),

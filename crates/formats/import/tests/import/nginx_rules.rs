@@ -145,3 +145,45 @@ proptest! {
         check(&format!("location ~ '{source}' {{ deny all; }} location / {{ return 200; }}"), &cases);
     }
 }
+
+#[test]
+fn a_redirect_to_a_fixed_path_stays_relative_without_absolute_redirect() {
+    let yaml = |setting: &str, url: &str| {
+        let text =
+            format!("server {{ listen 80; {setting} location = /admin {{ return 301 {url}; }} }}");
+        check(&text, &[("/admin", "", 301)]).yaml
+    };
+    for setting in ["absolute_redirect off;", "absolute_redirect OFF;"] {
+        let relative = yaml(setting, "/admin/");
+        assert!(relative.contains("location: /admin/"), "{relative}");
+        assert!(yaml(setting, "https://a.test/").contains("redirect:"));
+    }
+    for setting in ["", "absolute_redirect on;"] {
+        assert!(yaml(setting, "/admin/").contains("redirect:"));
+    }
+}
+
+#[test]
+fn a_directive_is_ignored_only_with_the_values_that_clients_cannot_observe() {
+    for (name, ignored, reported) in [
+        ("absolute_redirect", "on", "off"),
+        ("chunked_transfer_encoding", "on", "off"),
+        ("gzip_vary", "on", "off"),
+        ("gzip_proxied", "any", "expired no-cache"),
+        ("gzip_disable", "msie6", "Safari"),
+        ("ssl_session_tickets", "on", "off"),
+        ("proxy_ssl_server_name", "on", "off"),
+        ("grpc_ssl_server_name", "on", "off"),
+        ("large_client_header_buffers", "4 16k", "4 128k"),
+        ("proxy_buffer_size", "64k", "128k"),
+    ] {
+        for value in [ignored, reported] {
+            let conversion = convert(&format!(
+                "server {{ listen 80; {name} {value}; return 204; }}"
+            ));
+            let is_reported = conversion.findings.iter().any(|it| it.path == name);
+            assert_eq!(is_reported, value == reported, "{name} {value}");
+            assert!(!is_blocked(&conversion));
+        }
+    }
+}

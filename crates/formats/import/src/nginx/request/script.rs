@@ -242,7 +242,11 @@ impl<'a> Request<'_, 'a> {
             );
         }
         let mut route = respond(status);
-        if let Some(redirect) = self.derived_redirect(status, url) {
+        let scope = &self.state.scope;
+        let is_relative = scope.get("absolute_redirect").is_some()
+            && !scope.is_on("absolute_redirect")
+            && url.as_text().is_some_and(|it| it.starts_with('/'));
+        if !is_relative && let Some(redirect) = self.derived_redirect(status, url) {
             return Ok(redirect);
         } else if let Some(text) = url.as_text() {
             route["respond"]["headers"] = json!({"location": text});
