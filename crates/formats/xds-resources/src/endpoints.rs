@@ -172,7 +172,11 @@ fn apply_panic_mode(members: &mut [Member<'_>], threshold: u8) {
             .count()
     };
     let (healthy, unhealthy) = (count(Health::Healthy), count(Health::Unhealthy));
-    if healthy * 100 < (healthy + unhealthy) * usize::from(threshold) {
+    let panics = match threshold {
+        Cluster::PANIC_WHEN_NONE_HEALTHY => healthy == 0,
+        _ => healthy * 100 < (healthy + unhealthy) * usize::from(threshold),
+    };
+    if panics {
         for member in members {
             if member.health == Some(Health::Unhealthy) {
                 member.health = Some(Health::Healthy);

@@ -3,6 +3,8 @@
 //!
 //! Follows "Priority levels" and "Overprovisioning factor" in Envoy's architecture overview.
 
+use proxy_config::compiled::Cluster;
+
 /// The endpoint counts of one level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HostCounts {
@@ -25,12 +27,14 @@ pub(crate) struct Share {
 pub(crate) fn shares(counts: &[HostCounts], overprovisioning: u32, threshold: u8) -> Vec<Share> {
     let capacity = |level: &HostCounts| {
         let percent = level.healthy * overprovisioning as usize / level.total.max(1);
-        percent.min(100) as u32
+        // One healthy endpoint among hundreds must not round down to none.
+        percent.clamp(level.healthy.min(1), 100) as u32
     };
     let capacities: Vec<u32> = counts.iter().map(capacity).collect();
     let sum = capacities.iter().sum::<u32>();
-    let panics = |level: &HostCounts| {
-        sum < 100 && level.healthy * 100 < level.total * usize::from(threshold)
+    let panics = |level: &HostCounts| match threshold {
+        Cluster::PANIC_WHEN_NONE_HEALTHY => sum == 0,
+        _ => sum < 100 && level.healthy * 100 < level.total * usize::from(threshold),
     };
     let panics: Vec<bool> = counts.iter().map(panics).collect();
     // If no endpoint is healthy, or all levels are in panic mode, share by size.
@@ -122,12 +126,22 @@ mod tests {
     }
 
     #[test]
+    fn by_default_one_healthy_endpoint_prevents_panic_mode() {
+        let of = |levels: &[_]| of(levels, Cluster::PANIC_WHEN_NONE_HEALTHY);
+        assert_eq!(of(&[(1, 3)]), (vec![100], vec![false]));
+        assert_eq!(of(&[(1, 1000)]), (vec![100], vec![false]));
+        assert_eq!(of(&[(0, 2), (1, 3)]), (vec![0, 100], vec![false; 2]));
+        assert_eq!(of(&[(0, 2), (1, 1000)]), (vec![0, 100], vec![false; 2]));
+        assert_eq!(of(&[(0, 1), (0, 3)]), (vec![25, 75], vec![true; 2]));
+    }
+
+    #[test]
     fn shares_add_up_to_100_and_go_only_to_levels_that_can_serve() {
         for first in 0..=7 {
             for second in 0..=5 {
                 for third in 0..=3 {
                     let levels = [(first, 7), (second, 5), (third, 3)];
-                    for threshold in [0, 50, 100] {
+                    for threshold in [0, 1, 50, 100] {
                         let (percents, panics) = of(&levels, threshold);
                         assert_eq!(percents.iter().sum::<u32>(), 100, "{levels:?}");
                         let any = first + second + third > 0 || threshold > 0;

@@ -19,6 +19,9 @@ use super::tls::{self, Transport};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing, Security, Telemetry};
 
+/// Envoy's default, in percent. Skein's own is lower.
+const DEFAULT_PANIC_THRESHOLD: u8 = 50;
+
 /// Envoy's default for each circuit breaker threshold.
 const LIMIT_DEFAULT: u64 = 1024;
 
@@ -110,6 +113,9 @@ fn convert<'a>(name: &'a str, field: Field<'a>, cx: &mut Context<'a, '_>) {
             "overprovisioning_factor": endpoints.overprovisioning_factor,
         }),
     );
+    if cluster["panic_threshold"].is_null() {
+        cluster["panic_threshold"] = json!(DEFAULT_PANIC_THRESHOLD);
+    }
     health::close_on_failure(field, &mut cluster);
     other_settings(field);
     connection_tuning(field);

@@ -9,7 +9,7 @@ fn a_plain_cluster_keeps_envoys_defaults() {
     let imported = import_cluster(&cluster("web", "type: strict_dns, connect_timeout: 0.25s"));
     let expected = "kind: Cluster\nname: web\nendpoints: [\"10.0.0.1:80\"]\nhttp: h1\n\
                     balance: round_robin\nconnect_timeout: 250ms\n\
-                    limits: { connections: 1024, pending: 1024 }\n";
+                    limits: { connections: 1024, pending: 1024 }\npanic_threshold: 50\n";
     assert_eq!(imported.0.yaml, expected);
     assert_eq!(imported.0.findings, []);
 }

@@ -42,7 +42,6 @@ use offer::PortSelector;
 
 // Envoy's defaults.
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
-const DEFAULT_PANIC_THRESHOLD: u8 = 50;
 const DEFAULT_RING_SIZE: u32 = 1024;
 const DEFAULT_OVERPROVISIONING: u32 = 140;
 
@@ -152,10 +151,10 @@ pub struct ClusterSpec {
     /// Default: `{}`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub connections: ConnectionsSpec,
-    /// When fewer than this percentage of the endpoints are healthy, all endpoints are used. 0
-    /// disables panic mode.
+    /// When fewer than this percentage of the endpoints are healthy, all endpoints are used. With
+    /// 1, that happens only when no endpoint is healthy. 0 disables panic mode.
     ///
-    /// Default: `50`, or `0` with `probe.fail_closed`.
+    /// Default: `1`, or `0` with `probe.fail_closed`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub panic_threshold: Option<u8>,
     /// For `ring_hash`: the minimum number of points on the ring, 1 to 1048576. More points spread
@@ -361,7 +360,7 @@ impl ClusterSpec {
     fn default_panic_threshold(&self) -> u8 {
         match &self.probe {
             Some(probe) if probe.fail_closed => 0,
-            _ => DEFAULT_PANIC_THRESHOLD,
+            _ => Cluster::PANIC_WHEN_NONE_HEALTHY,
         }
     }
 
@@ -438,6 +437,10 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// The `panic_threshold` that one healthy endpoint meets, whatever its priority and however
+    /// many others there are.
+    pub const PANIC_WHEN_NONE_HEALTHY: u8 = 1;
+
     /// The upstream HTTP version of one request.
     #[inline]
     pub fn http_for(&self, is_grpc: bool) -> UpstreamHttp {

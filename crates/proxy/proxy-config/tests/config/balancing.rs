@@ -120,7 +120,7 @@ fn explain_shows_the_load_balancing_settings() {
         "hash on header x-user, terminal; cookie Sid (generated if missing, ttl 1h); cookie other; \
          query_parameter user; source_ip\n",
         "cluster a: 100.0 % of the requests, by ring_hash; connect timeout 5s, panic threshold \
-         50 %, local zone preferred, minimum ring size 4096\n",
+         1 %, local zone preferred, minimum ring size 4096\n",
         "  limits: 65536 connections, 65536 pending requests, retry budget 20 % or 3 retries; pool idle timeout 1h\n",
         "  overprovisioning factor 140 % for each priority\n",
         "10.0.0.2:80 weight 1, zone west, priority 1: unknown\n",

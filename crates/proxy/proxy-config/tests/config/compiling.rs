@@ -48,7 +48,7 @@ fn defaults_are_envoys_or_safer() {
     let a = &compiled.config.clusters[&named("a")];
     assert_eq!(
         (&*a.key, a.balance, a.panic_threshold),
-        ("default/a", Balance::LeastRequest, 50)
+        ("default/a", Balance::LeastRequest, 1)
     );
     assert_eq!(
         (a.connect_timeout.as_secs(), a.idle_timeout.as_secs()),

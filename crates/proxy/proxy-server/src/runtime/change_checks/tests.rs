@@ -432,9 +432,11 @@ async fn a_probe_must_keep_excluded_endpoints_out() {
     let [pair, open_pair] = [true, false].map(|it| probed(&all[..2], "master", it));
     let (single, unprobed) = (probed(&all[..1], "master", true), cluster("a", &all, ""));
     let reworded = probed(&all, "role:slave", false);
+    let panicking = open.replace("probe:", "panic_threshold: 50, probe:");
     let base = [TCP, &primary];
     assert_cases(&[
-        (&base, &[&open], Err("panic mode starts")),
+        (&base, &[&panicking], Err("panic mode starts")),
+        (&base, &[&open], Err("without `fail_closed`")),
         (&base, &[&replicas], Err("was excluded")),
         (&base, &[&any], Err("was excluded")),
         (&base, &[&unprobed], Err("was excluded")),
