@@ -320,6 +320,12 @@ impl ServiceSpec {
         ports.find(|port| wanted.is_none_or(|it| it.matches(port.as_called())))
     }
 
+    /// Whether both references, where `None` is the default port, name the same port.
+    pub(crate) fn is_same_port(&self, a: Option<&PortRef>, b: Option<&PortRef>) -> bool {
+        let numbers = |wanted| self.find_port(wanted).map(|port| port.numbers);
+        numbers(a) == numbers(b)
+    }
+
     fn probe_mode(&self) -> ProbeMode {
         match &self.probe {
             None => ProbeMode::Default,

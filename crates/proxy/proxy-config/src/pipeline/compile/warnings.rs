@@ -2,6 +2,7 @@
 //!
 //! None of them is an error, because config that a release has accepted must keep applying.
 
+mod bypassed_splits;
 mod certificates;
 mod mismatches;
 mod proxy_loops;
@@ -20,7 +21,9 @@ use proxy_syntax::Diagnostic;
 use super::{Validated, authorization};
 use crate::kind::Kind;
 use crate::kind::resource::{Resource, ResourceId};
-use crate::kind::virtual_host::service_hosts::{is_service_host, unauthorized_routes};
+use crate::kind::virtual_host::service_hosts::{
+    is_service_host, routed_services, unauthorized_routes,
+};
 pub use certificates::DnsNames;
 pub use selectors::KnownNode;
 
@@ -107,6 +110,8 @@ impl Validated {
         }
         warnings.extend(mismatches::unused_hashes(set, &dependent));
         warnings.extend(mismatches::unusable_h2(set));
+        let publishing = self.dependent_hosts(&self.with_routed_services(ids));
+        warnings.extend(bypassed_splits::of_hosts(&self.linked, set, &publishing));
         warnings.extend(telemetry::missing_outputs(set, &dependent));
         if has_kind(ids, &[Kind::Settings, Kind::Secret]) {
             for resource in set.of_kind(Kind::Settings) {
@@ -117,6 +122,14 @@ impl Validated {
             warnings.extend(authorization::warnings(set));
         }
         warnings
+    }
+
+    /// `ids`, and the Services whose calls one of them routes.
+    fn with_routed_services(&self, ids: &BTreeSet<ResourceId>) -> BTreeSet<ResourceId> {
+        let resources = ids.iter().filter_map(|id| self.resources().resource(id));
+        let (kind, names) = (Kind::Service, resources.flat_map(|it| routed_services(it)));
+        let services = names.map(|name| ResourceId { kind, name });
+        services.chain(ids.iter().cloned()).collect()
     }
 
     /// The virtual hosts that are among `ids`, or that refer to or inherit from one of them.

@@ -348,3 +348,43 @@ fn listeners_that_relay_in_a_loop_are_reported() {
     assert_eq!(fields(&[&first], &[&relay("tcp", 2, 3)]), "");
     assert_eq!(fields(&[&first], &[&relay("udp", 2, 1)]), "");
 }
+
+#[test]
+fn an_edge_route_that_bypasses_a_services_split_is_reported() {
+    const SERVICES: &str = "{kind: Service, name: web, ports: [80, {name: admin, port: 81}]}
+---
+{kind: Service, name: next}";
+    const WHOLE: &str = "{to: {service: web}}";
+    const STABLE: &str = "{to: {service: web}, subset: {v: a}}";
+    const SPLIT: &str =
+        "{to: [{service: web, subset: {v: a}, weight: 9}, {service: web, subset: {v: b}}]}";
+    const TESTERS: &str = "{match: {path: /t}, to: {service: web}, subset: {v: b}}";
+    for (published, port, called, warns) in [
+        (WHOLE, "", SPLIT, true),
+        (WHOLE, "", &*format!("{TESTERS}, {STABLE}"), true),
+        (WHOLE, "", "{to: {service: next}}", true),
+        ("{to: {service: web, port: admin}}", ":81", SPLIT, true),
+        (WHOLE, ":81", SPLIT, false),
+        ("{to: {service: web, port: admin}}", "", SPLIT, false),
+        (SPLIT, "", SPLIT, false),
+        (STABLE, "", SPLIT, false),
+        ("{to: {service: next}}", "", SPLIT, false),
+        (WHOLE, "", "{to: {service: web}, retry: {times: 1}}", false),
+        (
+            WHOLE,
+            "",
+            "{to: [{service: web}, {service: next, weight: 0}]}",
+            false,
+        ),
+        (WHOLE, "", &format!("{TESTERS}, {WHOLE}"), false),
+    ] {
+        let edge = host("shop", "domains: [a.test]", published);
+        let calls = host("calls", &format!("domains: ['web.skein{port}']"), called);
+        let expected = if warns { "shop routes[0].to" } else { "" };
+        for (stored, change) in [(&edge, &calls), (&calls, &edge)] {
+            let found = fields(&[PLAIN, SERVICES, stored], &[change]);
+            assert_eq!(found, expected, "{published} beside {called}");
+        }
+        assert_eq!(fields(&[PLAIN, SERVICES, &edge, &calls], &[&calls]), "");
+    }
+}
