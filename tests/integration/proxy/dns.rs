@@ -110,3 +110,35 @@ fn a_dns_failure_is_a_warning_and_does_not_block_config_changes() {
     let response = get(mesh.nodes[1].address(8080), "any", "/").unwrap();
     assert!(response.body.starts_with("blue "), "{response:?}");
 }
+
+#[test]
+fn an_application_is_found_at_its_new_address_long_before_the_ttl_expires() {
+    let dns = DnsServer::start(600);
+    let mesh = start(1, &dns);
+    let [mut first, mut second, third] = [("first", 101), ("second", 102), ("third", 103)]
+        .map(|(name, last)| Upstream::start(name, (mesh.subnet.ip(last), 8000)));
+    let publish = |it: &Upstream| dns.host("shop.test", &[&it.address.ip().to_string()]);
+    let response = || get(mesh.nodes[0].address(8080), "any", "/");
+    let is_served_by = |name| response().is_ok_and(|it| it.body.starts_with(name));
+    publish(&first);
+    mesh.apply(CONFIG);
+    assert!(is_served_by("first "));
+
+    first.die();
+    publish(&second);
+    until("a failed connect causes a lookup", || {
+        is_served_by("second ")
+    });
+
+    // No request tries an endpoint that has failed this probe.
+    mesh.apply(&format!(
+        "{CONFIG}probe: {{ tcp: true, every: 1s }}\npanic_threshold: 0\n"
+    ));
+    second.die();
+    until("the endpoint is unhealthy", || {
+        let explained = mesh.nodes[0].skein(&["explain", "http://any:8080/"]);
+        explained.stdout.contains("unhealthy")
+    });
+    publish(&third);
+    until("a failed probe causes lookups", || is_served_by("third "));
+}

@@ -38,6 +38,8 @@ pub(crate) fn translate(
         rewrite: _,
         retry: _,
         hash: _,
+        sticky: _,
+        add_slash: _,
         mirror: _,
         action,
         limits,
@@ -184,8 +186,13 @@ fn forward(
         "request_mirror_policies": mirrors.collect::<Value>(),
         "upgrade_configs": upgrade_configs(route)?,
     });
+    if route.sticky.is_some() {
+        let consequence = "Envoy ignores the cookie, so a session can reach any endpoint";
+        cx.differs(at.field("sticky"), consequence);
+    }
     if route.rewrite.response.is_some() {
-        let consequence = "Envoy does not rewrite the upstream's redirects and cookies";
+        let consequence = "Envoy does not rewrite the upstream's redirects and cookies, or add a \
+                           prefix's final slash";
         cx.differs(at.field("rewrite.response"), consequence);
     }
     traversal::check(&route.rewrite.path)?;

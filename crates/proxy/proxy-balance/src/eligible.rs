@@ -112,6 +112,12 @@ impl Eligible {
         self.levels.iter().any(|level| level.panic)
     }
 
+    /// Whether the endpoint at `index` is eligible.
+    pub fn contains(&self, index: usize) -> bool {
+        let mut levels = self.levels.iter();
+        levels.any(|level| level.hosts.weight(index).is_some())
+    }
+
     /// The indices of the eligible endpoints in the cluster, ascending within each level.
     pub fn indices(&self) -> impl Iterator<Item = usize> + '_ {
         let hosts = self

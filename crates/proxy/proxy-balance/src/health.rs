@@ -89,7 +89,8 @@ impl Availability {
         }
     }
 
-    pub(crate) fn is_unreachable(&self, index: usize) -> bool {
+    /// Whether the endpoint at `index` is unreachable from this node.
+    pub fn is_unreachable(&self, index: usize) -> bool {
         self.unreachable.binary_search(&index).is_ok()
     }
 }

@@ -39,6 +39,7 @@ pub use crate::pipeline::compile::managed::{
 };
 pub use crate::pipeline::filters::{Filters, FiltersChange};
 pub use crate::pipeline::services::{ServiceChange, Services};
+pub use crate::policy::add_slash::AddSlash;
 pub use crate::policy::balance::{Balance, SlowStart};
 pub use crate::policy::buffering::Buffering;
 pub use crate::policy::client_connections::ClientConnections;

@@ -9,6 +9,7 @@
 //! optional field ends with a `Default:` paragraph.
 
 pub(crate) mod access_log;
+pub(crate) mod add_slash;
 pub(crate) mod balance;
 pub(crate) mod buffering;
 pub(crate) mod client_connections;
@@ -31,6 +32,7 @@ pub(crate) mod redirect;
 pub(crate) mod retry;
 pub(crate) mod rewrite;
 pub(crate) mod sni_domains;
+pub(crate) mod sticky;
 pub(crate) mod subset;
 pub(crate) mod telemetry;
 pub(crate) mod tls;

@@ -51,6 +51,7 @@ pub use crate::policy::redirect::{RedirectSpec, Scheme};
 pub use crate::policy::retry::{BackOffSpec, RetryCondition, RetrySpec};
 pub use crate::policy::rewrite::response::ResponseRewriteSpec;
 pub use crate::policy::rewrite::{RegexRewriteSpec, RewriteSpec};
+pub use crate::policy::sticky::StickySpec;
 pub use crate::policy::subset::{FallbackPolicy, SubsetsSpec};
 pub use crate::policy::tls::acme_dns::{AcmeDnsSpec, Rfc2136Spec, TsigAlgorithm};
 pub use crate::policy::tls::downstream::{

@@ -50,6 +50,27 @@ pub struct NameStatus {
     pub error: Option<(SystemTime, String)>,
 }
 
+/// Collects the names whose endpoints have failed. Clones share them. Proxy workers use it, so it
+/// never waits for the table of names.
+#[derive(Debug, Clone, Default)]
+pub struct Doubts(Arc<PendingDoubts>);
+
+#[derive(Debug, Default)]
+struct PendingDoubts {
+    /// At most one entry for each name in the config.
+    names: Mutex<BTreeSet<DnsName>>,
+    added: Notify,
+}
+
+impl Doubts {
+    /// Has `name` resolved again before its TTL expires, at a limited rate.
+    pub fn insert(&self, name: &DnsName) {
+        if self.0.names.lock().insert(name.clone()) {
+            self.0.added.notify_one();
+        }
+    }
+}
+
 /// Keeps a set of DNS names resolved.
 pub struct DnsDiscovery {
     resolver: Resolver,
@@ -58,6 +79,7 @@ pub struct DnsDiscovery {
     table: Mutex<NameTable>,
     /// Notified when names are added.
     added: Notify,
+    doubts: Doubts,
     /// Counts completed lookups, including failed ones.
     lookups: watch::Sender<u64>,
     /// Counts changes of endpoints.
@@ -123,6 +145,7 @@ impl DnsDiscovery {
             on_update: Box::new(on_update),
             table: Mutex::new(table),
             added: Notify::new(),
+            doubts: Doubts::default(),
             lookups: watch::Sender::new(0),
             changed: watch::Sender::new(0),
         }
@@ -156,7 +179,7 @@ impl DnsDiscovery {
         let all = lookups.wait_for(|_| {
             let table = self.table();
             let mut wanted = names.iter().filter_map(|name| table.entries.get(name));
-            wanted.all(|entry| entry.state.was_queried || !entry.state.endpoints.is_empty())
+            wanted.all(|entry| entry.state.queried.is_some() || !entry.state.endpoints.is_empty())
         });
         let _ = tokio::time::timeout(timeout, all).await;
     }
@@ -196,7 +219,30 @@ impl DnsDiscovery {
             tokio::select! {
                 Some((name, result)) = in_flight.next() => self.record(&name, result),
                 () = self.added.notified() => {}
+                () = self.doubts.0.added.notified() => self.advance_doubted(),
                 () = tokio::time::sleep_until(next.into()), if has_capacity => {}
+            }
+        }
+    }
+
+    /// The handle for reporting that an endpoint of a name has failed.
+    pub fn doubts(&self) -> Doubts {
+        self.doubts.clone()
+    }
+
+    /// Brings the lookups of the doubted names forward.
+    fn advance_doubted(&self) {
+        let names = std::mem::take(&mut *self.doubts.0.names.lock());
+        let (now, table) = (Instant::now(), &mut *self.table());
+        for name in names {
+            let Some(entry) = table.entries.get_mut(&name) else {
+                continue;
+            };
+            let latest = entry.state.doubt(&self.timings, now);
+            if let Some(due) = entry.due.filter(|due| *due > latest) {
+                entry.due = Some(latest);
+                table.schedule.remove(&(due, name.clone()));
+                table.schedule.insert((latest, name));
             }
         }
     }

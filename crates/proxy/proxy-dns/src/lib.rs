@@ -16,6 +16,6 @@ pub mod server;
 mod settings;
 pub mod txt;
 
-pub use discovery::{DnsDiscovery, NameStatus, SavedName};
+pub use discovery::{DnsDiscovery, Doubts, NameStatus, SavedName};
 pub use name_state::RefreshTimings;
 pub use resolver::{ResolvedEndpoint, Resolver};

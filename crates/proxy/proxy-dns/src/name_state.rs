@@ -15,7 +15,8 @@ pub struct RefreshTimings {
     pub min_ttl: Duration,
     /// The maximum refresh interval, however long the TTL.
     pub max_ttl: Duration,
-    /// The delay after the first failure. It doubles with each further one.
+    /// The delay after the first failure, which doubles with each further one. Also the least time
+    /// between the lookups of a name whose endpoints fail.
     pub retry: Duration,
     /// The maximum delay after a failure.
     pub max_retry: Duration,
@@ -55,10 +56,12 @@ pub(crate) struct NameState {
     pub(crate) endpoints: Vec<ResolvedEndpoint>,
     /// The fully qualified name that produced it.
     pub(crate) fqdn: Box<str>,
-    /// Whether a lookup has succeeded or failed since startup.
-    pub(crate) was_queried: bool,
     pub(crate) failure: Option<Failure>,
     failures: u32,
+    /// When the last lookup since startup succeeded or failed.
+    pub(crate) queried: Option<Instant>,
+    /// When one of the endpoints last failed, unless DNS has returned others since.
+    doubted: Option<Instant>,
 }
 
 impl NameState {
@@ -71,6 +74,22 @@ impl NameState {
         }
     }
 
+    /// Records that one of the endpoints has failed. Returns when the next lookup is due at the
+    /// latest.
+    pub(crate) fn doubt(&mut self, times: &RefreshTimings, now: Instant) -> Instant {
+        self.doubted = Some(now);
+        let allowed = self.queried.map(|time| time + self.least_delay(times));
+        allowed.map_or(now, |allowed| allowed.max(now))
+    }
+
+    /// The limit on the rate of lookups, which is lower while DNS itself fails.
+    fn least_delay(&self, times: &RefreshTimings) -> Duration {
+        match &self.failure {
+            Some(failure) if !failure.is_empty => times.min_ttl,
+            _ => times.retry,
+        }
+    }
+
     /// Records the outcome of a lookup and returns the delay until the next one. `draw` is uniform
     /// in 0..1.
     pub(crate) fn update(
@@ -80,7 +99,7 @@ impl NameState {
         now: Instant,
         draw: f64,
     ) -> Duration {
-        self.was_queried = true;
+        self.queried = Some(now);
         let delay = match outcome.and_then(|resolution| self.check_search_failures(resolution)) {
             Ok(resolution) => self.on_success(resolution, times, now),
             Err(error) => {
@@ -95,7 +114,12 @@ impl NameState {
                 delay
             }
         };
-        delay.mul_f64(1.0 - draw * f64::from(JITTER_PERCENT) / 100.0)
+        let delay = delay.mul_f64(1.0 - draw * f64::from(JITTER_PERCENT) / 100.0);
+        // The record may change long after the endpoint has failed, when no request tries it any
+        // more. So the lookups go on, at intervals that double.
+        self.doubted.map_or(delay, |doubted| {
+            delay.min((now - doubted).max(self.least_delay(times)))
+        })
     }
 
     /// Turns a result into a failure if DNS failed for a candidate that matters. While it fails for
@@ -127,6 +151,13 @@ impl NameState {
         self.failure = None;
         self.failures = 0;
         let ttl = resolution.ttl.unwrap_or_default();
+        if resolution
+            .endpoints
+            .iter()
+            .any(|it| !self.endpoints.contains(it))
+        {
+            self.doubted = None;
+        }
         self.store(resolution);
         ttl.clamp(times.min_ttl, times.max_ttl)
     }

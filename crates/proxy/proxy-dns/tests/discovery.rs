@@ -351,3 +351,28 @@ async fn a_name_is_resolved_again_only_when_its_ttl_expires() {
         assert_eq!(fixtures[0].endpoints(name), ["10.0.0.1:80"]);
     }
 }
+
+#[tokio::test]
+async fn only_a_doubted_name_is_resolved_early_and_at_a_limited_rate() {
+    let times = RefreshTimings {
+        max_ttl: Duration::from_secs(3600),
+        retry: Duration::from_millis(100),
+        ..TIMES
+    };
+    let (server, started) = (DnsServer::start(3600), Instant::now());
+    server.host("web.test", &["10.0.0.1"]);
+    let wanted = ["web.test:80", "web.test:81"];
+    let fixture = Fixture::start_with(times, &server, Vec::new(), &wanted).await;
+    let (doubts, lookups) = (fixture.discovery.doubts(), fixture.discovery.lookups());
+    server.host("web.test", &["10.0.0.2"]);
+    while *lookups.borrow() < 5 {
+        assert!(started.elapsed() < TIMEOUT);
+        for name in parsed(&["web.test:80", "unused.test:80"]) {
+            doubts.insert(&name);
+        }
+        tokio::task::yield_now().await;
+    }
+    assert!(started.elapsed() >= 3 * times.retry);
+    assert_eq!(fixture.endpoints("web.test:80"), ["10.0.0.2:80"]);
+    assert_eq!(fixture.endpoints("web.test:81"), ["10.0.0.1:81"]);
+}

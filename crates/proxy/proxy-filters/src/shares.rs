@@ -102,7 +102,8 @@ impl ShareExchange {
         }
     }
 
-    pub(crate) fn secret(&self) -> &[u8; 16] {
+    /// The secret that the nodes of a mesh have in common, for keyed hashes.
+    pub fn secret(&self) -> &[u8; 16] {
         &self.secret
     }
 

@@ -149,7 +149,7 @@ impl Explanation {
             client: view.client,
         };
         self.chosen = (!decision.matched.is_filters_only)
-            .then(|| ExplainedRoute::new(http, route, &hash_input, live));
+            .then(|| ExplainedRoute::new(http, &decision, &hash_input, live));
         let url = RequestUrl {
             scheme: first_scheme(&headers.value("x-forwarded-proto").unwrap_or_default()),
             host: &host_header,
@@ -311,9 +311,8 @@ fn describe_handler(
         (Handler::Files(_), Err(error)) => return format!("respond 500: {error}"),
         (Handler::Files(action), Ok(path)) => action.describe(&request.method, &path),
         (Handler::Forward(split), _) => format!("forward to {split}"),
-        (Handler::Respond(_) | Handler::Redirect(_), _) => {
-            route.action.describe(&request.method, url)
-        }
+        (Handler::Redirect(redirect), _) => return redirect.describe(&request.method, url),
+        (Handler::Respond(_), _) => route.action.describe(&request.method, url),
         (Handler::NotFound, _) => format!("respond {}", describe_rejection(Rejection::NoRoute)),
     };
     match route.action.split().is_some() && *route.rewrite != Rewrite::default() {

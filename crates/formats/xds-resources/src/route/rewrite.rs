@@ -36,6 +36,8 @@ pub(super) fn rewrite(rewrite: &Rewrite, matched: &PathCondition) -> Result<Valu
 /// A `RedirectAction`.
 pub(super) fn redirect(redirect: &Redirect, matched: &PathCondition) -> Result<Value, Refusal> {
     let Redirect {
+        // Only that of `Route::add_slash` is.
+        is_relative: _,
         status,
         other_status: _,
         scheme,

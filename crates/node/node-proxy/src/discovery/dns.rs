@@ -37,10 +37,12 @@ pub fn start(
     saved: Vec<SavedName>,
 ) -> DnsDiscovery {
     let resolver = Resolver::new(options.dns_servers.clone());
-    let proxy = Arc::clone(proxy);
+    let receiver = Arc::clone(proxy);
     let discovery = DnsDiscovery::new(resolver, RefreshTimings::default(), saved, move |found| {
-        proxy.set_discovered(found);
+        receiver.set_discovered(found);
     });
+    let doubts = discovery.doubts();
+    proxy.observe_failed_names(move |name| doubts.insert(name));
     discovery.add(&names_in(config.clusters.values()));
     discovery
 }

@@ -188,35 +188,58 @@ impl CookieSpec {
                 .is_some_and(|path| path.as_str().contains(';')),
             "a cookie path cannot contain `;`; remove it",
         );
+        self.scope().validate(at);
+    }
+
+    fn compile(&self) -> HashOn {
+        HashOn::Cookie {
+            name: self.name.as_str().into(),
+            new: self.ttl.map(|ttl| NewCookie {
+                ttl: ttl.0,
+                path: self.path.as_ref().map(|path| path.as_str().into()),
+                attributes: self.scope().attributes(),
+            }),
+        }
+    }
+
+    fn scope(&self) -> CookieScope<'_> {
+        CookieScope {
+            domain: self.domain.as_deref(),
+            secure: self.secure,
+            same_site: self.same_site,
+        }
+    }
+}
+
+/// The fields that decide with which requests a browser sends a generated cookie.
+#[derive(Clone, Copy)]
+pub(super) struct CookieScope<'a> {
+    pub(super) domain: Option<&'a str>,
+    pub(super) secure: bool,
+    pub(super) same_site: Option<SameSite>,
+}
+
+impl CookieScope<'_> {
+    pub(super) fn validate(self, at: Validator<'_>) {
         at.field("domain").reject_if(
-            domain
-                .as_deref()
-                .is_some_and(|domain| !is_cookie_domain(domain)),
+            self.domain.is_some_and(|domain| !is_cookie_domain(domain)),
             "invalid domain; use a name without a port or wildcard, such as example.com",
         );
         at.field("same_site").reject_if(
-            *same_site == Some(SameSite::None) && !secure,
+            self.same_site == Some(SameSite::None) && !self.secure,
             "browsers reject such a cookie unless it is secure; add `secure: true`",
         );
     }
 
-    fn compile(&self) -> HashOn {
-        let Self {
-            name,
-            ttl,
-            path,
-            domain,
-            secure,
-            same_site,
-        } = self;
-        let same_site = same_site.map(|it| match it {
+    pub(super) fn attributes(self) -> Box<[CookieAttribute]> {
+        let same_site = self.same_site.map(|it| match it {
             SameSite::Strict => "Strict",
             SameSite::Lax => "Lax",
             SameSite::None => "None",
         });
         let attributes = [
-            ("Domain", domain.as_deref()),
-            ("Secure", secure.then_some("")),
+            ("Domain", self.domain),
+            ("Secure", self.secure.then_some("")),
             ("SameSite", same_site),
         ];
         let attributes = attributes.into_iter().filter_map(|(name, value)| {
@@ -225,14 +248,7 @@ impl CookieSpec {
                 value: value?.into(),
             })
         });
-        HashOn::Cookie {
-            name: name.as_str().into(),
-            new: ttl.map(|ttl| NewCookie {
-                ttl: ttl.0,
-                path: path.as_ref().map(|path| path.as_str().into()),
-                attributes: attributes.collect(),
-            }),
-        }
+        attributes.collect()
     }
 }
 
@@ -312,6 +328,20 @@ pub struct NewCookie {
     pub path: Option<Box<str>>,
     /// Its `Domain`, `Secure` and `SameSite` attributes.
     pub attributes: Box<[CookieAttribute]>,
+}
+
+impl NewCookie {
+    /// The value of the `Set-Cookie` header.
+    pub fn header(&self, name: &str, value: &str) -> String {
+        let mut parts = vec![format!("{name}={value}")];
+        if !self.ttl.is_zero() {
+            // `Max-Age` counts whole seconds, and 0 would expire the cookie at once.
+            parts.push(format!("Max-Age={}", self.ttl.as_secs().max(1)));
+        }
+        parts.extend(self.path.iter().map(|path| format!("Path={path}")));
+        parts.extend(self.attributes.iter().map(ToString::to_string));
+        parts.join("; ") + "; HttpOnly"
+    }
 }
 
 /// An attribute in a `Set-Cookie` header.

@@ -174,6 +174,7 @@ impl RedirectSpec {
             strip_port: *strip_port,
             path: path.compile(matches),
             strip_query: *strip_query,
+            is_relative: false,
         }
     }
 }
@@ -210,9 +211,35 @@ pub struct Redirect {
     pub path: PathChange,
     /// Whether the query is dropped.
     pub strip_query: bool,
+    /// Whether the URL has no scheme and host, so that the client keeps its own.
+    pub is_relative: bool,
 }
 
 impl Redirect {
+    /// A permanent redirect to `path`. It is relative, because a load balancer in front may have
+    /// ended TLS.
+    pub(crate) fn to_path(path: &str) -> Self {
+        Self {
+            status: MOVED_PERMANENTLY,
+            other_status: PERMANENT_REDIRECT,
+            scheme: None,
+            host: None,
+            port: None,
+            strip_port: false,
+            path: PathChange::Whole(path.into()),
+            strip_query: false,
+            is_relative: true,
+        }
+    }
+
+    /// A short description of the response to a request for `url`.
+    pub fn describe(&self, method: &str, url: &RequestUrl<'_>) -> String {
+        match self.location(url) {
+            Ok(location) => format!("redirect {} to {location}", self.status_for(method)),
+            Err(error) => format!("respond 500: {error}"),
+        }
+    }
+
     /// The status of the response to a request with this method.
     pub fn status_for(&self, method: &str) -> u16 {
         match method {
@@ -239,7 +266,11 @@ impl Redirect {
             },
             None => host,
         };
-        let mut url = format!("{scheme}://{host}");
+        let mut url = if self.is_relative {
+            String::new()
+        } else {
+            format!("{scheme}://{host}")
+        };
         if let Some(port) = self.port {
             url.push(':');
             url.push_str(&port.to_string());
@@ -276,6 +307,7 @@ mod tests {
         strip_port: false,
         path: PathChange::Keep,
         strip_query: false,
+        is_relative: false,
     };
 
     fn request_url<'a>(host: &'a str, path: &'a RequestPath<'a>) -> RequestUrl<'a> {

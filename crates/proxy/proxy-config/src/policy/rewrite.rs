@@ -68,7 +68,8 @@ pub struct RewriteSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub strip_port: bool,
     /// Rewrites the upstream's redirects and cookies to the scheme, host and path prefix that the
-    /// client used. `{}` enables it.
+    /// client used. `{}` enables it. If `path_prefix` ends with a slash and `urls` is not set, a GET
+    /// or HEAD of the matched prefix, such as `/wiki`, is also redirected to `/wiki/`.
     ///
     /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -92,7 +92,8 @@ const UNCHECKED: &[(&str, &str)] = &[
     ),
     (
         "it is sent to a client, or to an upstream that is checked itself",
-        "BasicAuthSpec.realm CookieSpec.domain ErrorPageSpec.html ErrorPageSpec.json RedirectSpec.host
+        "StickySpec.domain
+        BasicAuthSpec.realm CookieSpec.domain ErrorPageSpec.html ErrorPageSpec.json RedirectSpec.host
         RedirectSpec.port RespondSpec.body ResponseRewriteSpec.hosts Listener.http3_advertised_port
         OidcSpec.post_logout_url SignInSpec.return_parameter SignInSpec.url ClusterTlsSpec.sni
         ClusterTlsSpec.subject_alt_names ExtAuthzSpec.context_extensions HealthCheckSpec.grpc

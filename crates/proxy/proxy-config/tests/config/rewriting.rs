@@ -106,3 +106,64 @@ fn explains_the_rewritten_request() {
         assert_eq!(explain(&config, &request, &health).outcome, outcome);
     }
 }
+
+#[test]
+fn only_a_read_of_a_stripped_prefix_is_redirected_to_its_directory() {
+    let routes = "
+      {match: {path_prefix: /wiki}, to: a, rewrite: {path_prefix: /, response: {}}},
+      {match: {path_prefix: /docs/}, to: a, rewrite: {path_prefix: /en/, response: {}}},
+      {match: {path_prefix: /plain}, to: a, rewrite: {path_prefix: /}},
+      {match: {path_prefix: /v1}, to: a, rewrite: {path_prefix: /v2, response: {}}},
+      {match: {path_prefix: /listed}, to: a, rewrite: {path_prefix: /, response: {urls: {}}}},
+      {match: {path: /exact}, to: a, rewrite: {path_prefix: /, response: {}}},
+      {match: {path: /loop/}, redirect: {path: /loop}},
+      {match: {path_prefix: /loop}, to: a, rewrite: {path_prefix: /, response: {}}},
+      {to: a, rewrite: {path_prefix: /app/, response: {}}}";
+    let config = compiled(&with(&set(BASE), &host(routes))).config;
+    let upgrade = [("connection", "upgrade"), ("upgrade", "websocket")];
+    for (method, path, headers, location) in [
+        ("GET", "/wiki", &[][..], Some("/wiki/")),
+        ("HEAD", "/wiki?a=1", &[], Some("/wiki/?a=1")),
+        ("GET", "/docs", &[], Some("/docs/")),
+        ("POST", "/wiki", &[], None),
+        ("GET", "/wiki", &upgrade, None),
+        ("GET", "/wiki/", &[], None),
+        ("GET", "/wiki/a", &[], None),
+        ("GET", "/plain", &[], None),
+        ("GET", "/v1", &[], None),
+        ("GET", "/listed", &[], None),
+        ("GET", "/exact", &[], None),
+        ("GET", "/loop", &[], None),
+        ("GET", "/", &[], None),
+    ] {
+        let mut request = ExplainRequest::get(&format!("http://shop.test{path}")).unwrap();
+        request.method = method.into();
+        request.headers = Vec::from_iter(
+            headers
+                .iter()
+                .map(|(name, value)| ((*name).into(), (*value).into())),
+        );
+        let explained = explain(&config, &request, &|_, _| EndpointHealth::default());
+        let found = explained
+            .outcome
+            .split_once("redirect 301 to ")
+            .map(|(_, url)| url);
+        assert_eq!(found, location, "{method} {path}: {}", explained.outcome);
+        assert_eq!(
+            explained.chosen.unwrap().targets.is_empty(),
+            location.is_some()
+        );
+    }
+}
+
+#[test]
+fn an_expectation_of_a_stripped_prefix_may_name_its_cluster_or_its_redirect() {
+    for (expected, holds) in [("to: a", true), ("status: 301", true), ("to: b", false)] {
+        let host = format!(
+            "{{kind: VirtualHost, name: shop, domains: [shop.test], expect: [{{get: /wiki, {expected}}}],
+              routes: [{{match: {{path_prefix: /wiki}}, to: a, rewrite: {{path_prefix: /, response: {{}}}}}}]}}"
+        );
+        let result = proxy_config::validate_config(&with(&set(BASE), &host));
+        assert_eq!(result.is_ok(), holds, "{expected}");
+    }
+}

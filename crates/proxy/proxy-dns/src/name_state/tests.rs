@@ -185,3 +185,30 @@ fn a_failure_in_the_search_list_matters_only_for_the_name_in_use() {
     }
     assert!(fixture.ports().is_empty());
 }
+
+#[test]
+fn a_failed_endpoint_causes_lookups_at_doubling_intervals_until_the_record_changes() {
+    let (start, mut state) = (Instant::now(), NameState::default());
+    let at = |seconds| start + Duration::from_secs(seconds);
+    let old = || response(600, &["10.0.0.1:80"]);
+    assert_eq!(state.update(old(), &TIMES, at(0), 0.0), TIMES.max_ttl);
+    assert_eq!(state.doubt(&TIMES, at(0)), at(1));
+    assert_eq!(state.doubt(&TIMES, at(100)), at(100));
+    let (mut now, mut delays) = (at(100), Vec::new());
+    for _ in 0..12 {
+        let delay = state.update(old(), &TIMES, now, 0.0);
+        delays.push(delay.as_secs());
+        now += delay;
+    }
+    assert_eq!(delays, [1, 1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300]);
+    state.doubt(&TIMES, now);
+    let moved = response(600, &["10.0.0.2:80"]);
+    assert_eq!(state.update(moved, &TIMES, now, 0.0), TIMES.max_ttl);
+}
+
+#[test]
+fn failed_endpoints_add_few_lookups_while_dns_fails() {
+    let (now, mut state) = (Instant::now(), NameState::default());
+    state.update(Err(ResolveError("timed out".into())), &TIMES, now, 0.0);
+    assert_eq!(state.doubt(&TIMES, now), now + TIMES.min_ttl);
+}

@@ -6,6 +6,7 @@ use std::time::Duration;
 use proxy_config::compiled::{
     Buffering, ErrorPages, HashOn, HttpListener, Route, RouteLimits, SamplingSpec, Split, Telemetry,
 };
+use proxy_config::decision::{Decision, Handler};
 use proxy_config::{Size, Time};
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +49,9 @@ pub struct ExplainedRoute {
     /// The hash policies.
     #[serde(default)]
     pub hash: Vec<String>,
+    /// Whether a cookie keeps each client at its endpoint.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sticky: bool,
     /// The header mutations of the listener, the virtual host and the route.
     #[serde(default)]
     pub headers: ExplainedHeaders,
@@ -67,7 +71,7 @@ pub struct ExplainedRoute {
 impl ExplainedRoute {
     pub(super) fn new(
         http: &HttpListener,
-        route: &Route,
+        decision: &Decision<'_, '_>,
         request: &HashInput<'_>,
         live: &dyn LiveState,
     ) -> Self {
@@ -78,17 +82,19 @@ impl ExplainedRoute {
             name: _,
             action,
             rewrite: _,
+            add_slash: _,
             limits,
             retry,
             upgrades,
             hash,
+            sticky,
             mirror,
             headers: [host_headers, route_headers],
             error_pages: [host_pages, route_pages],
             maintenance,
             telemetry,
             filters: _,
-        } = route;
+        } = &**decision.matched.route;
         let RouteLimits {
             timeout,
             timeout_ends_at_head,
@@ -99,7 +105,7 @@ impl ExplainedRoute {
             enforces_body: _,
             buffering,
         } = **limits;
-        let to = action.split();
+        let to = (action.split()).filter(|_| !matches!(decision.handler, Handler::Redirect(_)));
         let mut error_pages = error_page_lines([
             ("route", route_pages),
             ("virtual host", host_pages),
@@ -118,6 +124,7 @@ impl ExplainedRoute {
             retry: to.map(|_| ExplainedRetry::new(retry)),
             upgrades: upgrades.to_string(),
             hash: hash.iter().map(ToString::to_string).collect(),
+            sticky: sticky.is_some(),
             headers: ExplainedHeaders::new(&[
                 ("listener", &http.headers),
                 ("virtual host", host_headers),
@@ -203,6 +210,12 @@ impl fmt::Display for ExplainedRoute {
         }
         if !self.upgrades.is_empty() {
             writeln!(f, "upgrades: {}", self.upgrades)?;
+        }
+        if self.sticky {
+            writeln!(
+                f,
+                "sticky: the endpoint that a cookie names takes precedence while it is healthy"
+            )?;
         }
         if !self.hash.is_empty() {
             writeln!(f, "hash on {}", self.hash.join("; "))?;

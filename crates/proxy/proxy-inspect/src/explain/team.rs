@@ -112,6 +112,7 @@ impl Explanation {
             retry: _,
             upgrades: _,
             hash: _,
+            sticky: _,
             telemetry: _,
             mirror: _,
             targets: _,

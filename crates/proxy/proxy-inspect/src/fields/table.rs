@@ -121,7 +121,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
         ClientCertificateSpec: x_forwarded_client_cert
         ProxyProtocolFields: mode trusted_sources
         VirtualHost: filters headers tracing escaped_slashes buffering
-        RouteSpec: name filters rewrite timeout buffering hash headers tracing
+        RouteSpec: name filters rewrite timeout buffering hash sticky headers tracing
         RetrySpec: per_try_timeout hedge
         RewriteSpec: host host_from_header host_from_endpoint strip_port
         RedirectSpec: strip_query
@@ -129,6 +129,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
         CandidateSpec: file
         HashSpec: header cookie source_ip query_parameter terminal
         CookieSpec: name ttl path domain secure same_site
+        StickySpec: ttl domain secure same_site
         HeadersSpec: request
         Cluster: http http2 preserve_header_case forward_expect max_response_head_size
             max_response_headers balance tls proxy_protocol connect_timeout minimum_ring_size

@@ -9,6 +9,7 @@
 //! | any other | an ordinary one |
 
 pub(crate) mod claims;
+mod failed_names;
 pub(crate) mod socket;
 mod teams;
 
@@ -40,6 +41,7 @@ struct Shared {
     /// Grows after each change of `state`.
     version: AtomicU64,
     reachability: Reachability,
+    failed_names: failed_names::FailedNames,
 }
 
 #[derive(Debug, Default)]

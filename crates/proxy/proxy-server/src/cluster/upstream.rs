@@ -12,7 +12,7 @@ pub(crate) mod pick;
 pub(crate) mod service;
 pub(crate) mod udp;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -49,6 +49,8 @@ pub(crate) struct Upstream {
     pub(crate) shared: Arc<ClusterShared>,
     /// In the same order as `cluster.endpoints`.
     pub(crate) endpoints: Box<[Rc<Endpoint>]>,
+    /// The endpoint that each value of a sticky cookie names. Filled by its first use.
+    pub(crate) sticky_tokens: OnceCell<HashMap<u64, usize>>,
     worker: usize,
     /// By group index.
     balancers: RefCell<Box<[Balancer]>>,
@@ -149,6 +151,7 @@ impl Upstream {
             cluster,
             shared,
             endpoints,
+            sticky_tokens: OnceCell::new(),
             worker,
             balancers: RefCell::new(balancers),
             groups: RefCell::new(endpoint_set.groups.clone()),
@@ -217,6 +220,14 @@ impl Upstream {
         // Boxed, so that it does not enlarge the future of every other session.
         Box::pin(self.shared.session_closer.closed(endpoint.address)).await;
         self.counters().closed_unhealthy.increment();
+    }
+
+    /// Records whether a connect has reached `endpoint`.
+    fn record_connect(&self, endpoint: usize, reached: bool) {
+        self.endpoints[endpoint].backoff.record(reached);
+        if !reached {
+            (self.shared.dialer).report_failed_name(&self.cluster.endpoints[endpoint]);
+        }
     }
 
     /// This worker's counters.

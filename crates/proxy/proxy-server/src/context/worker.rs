@@ -9,7 +9,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use aws_lc_rs::hmac;
 use proxy_filters::KeyCounts;
+use proxy_filters::shares::ShareExchange;
 use proxy_trace::{SpanBuffer, SpanQueue};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
@@ -51,6 +53,7 @@ pub(crate) struct NodeHandles {
     pub(crate) service_certificates: ServiceCertificates,
     pub(crate) files: Arc<NodeFiles>,
     pub(crate) client_connections: Arc<KeyCounts>,
+    pub(crate) shares: Arc<ShareExchange>,
 }
 
 /// The state that a worker's tasks share.
@@ -72,6 +75,8 @@ pub(crate) struct Worker {
     pub(crate) client_connections: Arc<KeyCounts>,
     pub(crate) managed_certificates: ManagedCertificates,
     pub(crate) service_certificates: ServiceCertificates,
+    /// Makes the cookies of sticky sessions opaque. It is the same on all nodes.
+    pub(crate) sticky_key: hmac::Key,
     routing: RefCell<Rc<Routing>>,
     rng: RefCell<SmallRng>,
     clock: RefCell<WallClock>,
@@ -146,6 +151,7 @@ impl Worker {
             service_certificates,
             files,
             client_connections,
+            shares,
         } = node;
         Self {
             index,
@@ -163,6 +169,7 @@ impl Worker {
             client_connections,
             managed_certificates,
             service_certificates,
+            sticky_key: hmac::Key::new(hmac::HMAC_SHA256, shares.secret()),
             routing: RefCell::default(),
             rng: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
             clock: RefCell::default(),

@@ -29,6 +29,7 @@ mod retry_state;
 mod reuse;
 mod silence;
 mod span;
+mod sticky;
 mod tunnel;
 mod upgrade;
 pub(crate) mod upload;
@@ -65,6 +66,11 @@ pub(crate) fn choose_cluster<'a>(
 ) -> &'a SplitTarget {
     if let [only] = &*split.targets {
         return only;
+    }
+    if context.route.sticky.is_some()
+        && let Some(target) = sticky::target(context, split)
+    {
+        return target;
     }
     let session = &context.connection.session;
     let pinned_endpoint = |target: &SplitTarget| {

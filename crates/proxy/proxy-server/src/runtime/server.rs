@@ -106,6 +106,7 @@ impl ProxyServer {
             service_certificates: options.service_certificates,
             files: NodeFiles::new(options.files_roots, data_dir, options.connections),
             client_connections: Arc::default(),
+            shares: options.node.shares.clone(),
         };
         let liveness = WorkerLiveness::new(count);
         let (mut workers, mut runtime_metrics) = (Vec::new(), Vec::new());

@@ -42,3 +42,22 @@ async fn only_the_upstreams_own_headers_are_rewritten_and_only_if_enabled() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_stripped_prefix_gains_its_final_slash() {
+    let upstream = Server::start(async |_| http::Response::new(body("")));
+    let yaml = with_host(
+        "routes:
+- { match: { path_prefix: /wiki }, to: api, rewrite: { path_prefix: /, response: {} } }
+- { match: { path_prefix: /plain }, to: api, rewrite: { path_prefix: / } }",
+    );
+    let gateway = Gateway::start_with(ProxyOptions::default(), upstream.await, &yaml).await;
+    for protocol in [Protocol::Http1, Protocol::Http2] {
+        let reply = gateway.get(protocol, "/wiki?a=1", &[]).await;
+        assert_eq!(reply.status, 301);
+        assert_eq!(reply.header("location"), "/wiki/?a=1");
+        for path in ["/wiki/", "/wiki/a", "/plain"] {
+            assert_eq!(gateway.get(protocol, path, &[]).await.status, 200);
+        }
+    }
+}

@@ -59,6 +59,7 @@ mod route_drain;
 mod routing;
 mod service_port;
 mod silent_machines;
+mod sticky;
 mod subsets;
 mod tcp;
 mod tls;

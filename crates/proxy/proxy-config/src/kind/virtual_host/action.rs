@@ -92,10 +92,7 @@ impl Action {
     /// A short description of what happens to a request for `url`.
     pub fn describe(&self, method: &str, url: &RequestUrl<'_>) -> String {
         match self {
-            Self::Redirect(redirect) => match redirect.location(url) {
-                Ok(location) => format!("redirect {} to {location}", redirect.status_for(method)),
-                Err(error) => format!("respond 500: {error}"),
-            },
+            Self::Redirect(redirect) => redirect.describe(method, url),
             Self::Forward(_) => format!("forward to {self}"),
             Self::Respond(_) | Self::Files(_) => self.to_string(),
         }

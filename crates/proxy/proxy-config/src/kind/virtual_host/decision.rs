@@ -175,6 +175,10 @@ pub(crate) fn decide_in<'c: 'r, 'r>(
     let admission = admit(route, request.method, &facts);
     let handler = match &route.action {
         _ if matched.is_filters_only => Handler::NotFound,
+        Action::Forward(split) if route.add_slash.is_some() && matches!(admission, Ok(None)) => {
+            let redirect = slash_redirect(host, listener, route, request, &mut facts);
+            redirect.map_or(Handler::Forward(split), Handler::Redirect)
+        }
         Action::Forward(split) => Handler::Forward(split),
         Action::Respond(response) => Handler::Respond(response),
         Action::Redirect(redirect) => Handler::Redirect(redirect),
@@ -189,6 +193,21 @@ pub(crate) fn decide_in<'c: 'r, 'r>(
         admission,
         handler,
     })
+}
+
+/// The redirect that adds a final slash, unless another route takes that path, and might remove it.
+#[inline(never)]
+fn slash_redirect<'c, 'r>(
+    host: &VirtualHost,
+    listener: &[Arc<FilterConfig>],
+    route: &'c Arc<Route>,
+    request: &RequestView<'_>,
+    facts: &mut impl Facts<'r>,
+) -> Option<&'c Redirect> {
+    let add_slash = route.add_slash.as_ref()?;
+    let path = add_slash.target(request.method, request.path)?;
+    let next = facts.match_route(host, listener, &RequestView { path, ..*request })?;
+    Arc::ptr_eq(next, route).then_some(&add_slash.redirect)
 }
 
 impl Router {

@@ -189,14 +189,14 @@ impl Expectation {
         method: &str,
         request_url: &RequestUrl<'_>,
     ) -> Option<String> {
-        let found = match decision.map(|it| it.matched.route) {
-            None => "no route matches".to_owned(),
-            Some(route) => format!(
-                "routes[{}] matches: {}",
-                route.index,
-                route.action.describe(method, request_url)
-            ),
-        };
+        let found = decision.map_or("no route matches".to_owned(), |decision| {
+            let route = decision.matched.route;
+            let action = match decision.handler {
+                Handler::Redirect(redirect) => redirect.describe(method, request_url),
+                _ => route.action.describe(method, request_url),
+            };
+            format!("routes[{}] matches: {action}", route.index)
+        });
         let goes_to = |split: &Split| {
             let name = self.to.as_ref().map(|it| it.reference().resolve(namespace));
             split.targets.iter().any(|target| {
@@ -208,6 +208,10 @@ impl Expectation {
             Handler::Forward(split) => goes_to(split),
             Handler::Files(action) => action.to.as_ref().is_some_and(goes_to),
             Handler::Respond(response) => self.status == Some(response.status),
+            // A client that is told to add a final slash returns to the same route.
+            Handler::Redirect(_) if self.to.is_some() => {
+                (decision.and_then(|it| it.matched.route.action.split())).is_some_and(goes_to)
+            }
             Handler::Redirect(redirect) => match &self.redirect {
                 Some(url) => (redirect.location(request_url)).is_ok_and(|it| is_same_url(&it, url)),
                 // A stored expectation may name 301 for any method, and must still load.

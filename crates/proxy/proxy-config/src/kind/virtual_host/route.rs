@@ -28,6 +28,7 @@ use crate::policy::headers::HeadersSpec;
 use crate::policy::redirect::RedirectSpec;
 use crate::policy::retry::RetrySpec;
 use crate::policy::rewrite::RewriteSpec;
+use crate::policy::sticky::StickySpec;
 use crate::policy::telemetry::SamplingSpec;
 use crate::validation::{Validator, exactly_one};
 use crate::value::http::UpgradeName;
@@ -145,11 +146,19 @@ pub struct RouteSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrades: Option<Box<[UpgradeName]>>,
     /// The hash key for clusters that use `ring_hash` or `maglev`. Requests with the same key go to
-    /// the same endpoint from every node and worker.
+    /// the same endpoint from every node and worker. Some keys move when the endpoints change, so
+    /// use `sticky` for sessions.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub hash: Box<[HashSpec]>,
+    /// Keeps each client at one endpoint with a cookie, so that adding an endpoint moves no
+    /// session. `{}` enables it.
+    ///
+    /// Default: disabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.7"))]
+    pub sticky: Option<Box<StickySpec>>,
     /// Clusters that receive copies of the requests; at most 4.
     ///
     /// Default: none.
@@ -209,6 +218,7 @@ impl RouteSpec {
             retry,
             upgrades,
             hash,
+            sticky,
             mirror,
             subset,
             headers,
@@ -218,11 +228,7 @@ impl RouteSpec {
             tracing: _,
         } = self;
         self.require_one_action(at);
-        let is_number = |name: &Name| name.as_str().bytes().all(|byte| byte.is_ascii_digit());
-        at.field("name").reject_if(
-            name.as_ref().is_some_and(is_number),
-            "a number stands for the position of an unnamed route; add a letter",
-        );
+        validate_name(name.as_ref(), at.field("name"));
         match to {
             Some(to) => to.validate(at.field("to")),
             None => self.reject_forwarding_fields(at),
@@ -258,6 +264,9 @@ impl RouteSpec {
             selection.validate(at.field("access_log"));
         }
         HashSpec::validate_all(hash, at.field("hash"));
+        if let Some(sticky) = sticky {
+            sticky.validate(at.field("sticky"));
+        }
         at.field("subset").label_names(subset);
     }
 
@@ -294,6 +303,7 @@ impl RouteSpec {
             retry,
             upgrades,
             hash,
+            sticky,
             mirror,
             subset,
             headers,
@@ -316,6 +326,7 @@ impl RouteSpec {
                 upgrades.as_ref().is_some_and(|it| !it.is_empty()),
             ),
             ("hash", !hash.is_empty()),
+            ("sticky", sticky.is_some()),
             ("rewrite", rewrite.is_some() && files.is_none()),
             ("mirror", !mirror.is_empty()),
             ("subset", !subset.is_empty()),
@@ -362,4 +373,11 @@ impl RouteSpec {
             all.extend(mirror.reference(namespace, &format!("routes[{index}].mirror[{position}]")));
         }
     }
+}
+
+fn validate_name(name: Option<&Name>, at: Validator<'_>) {
+    at.reject_if(
+        name.is_some_and(|name| name.as_str().bytes().all(|byte| byte.is_ascii_digit())),
+        "a number stands for the position of an unnamed route; add a letter",
+    );
 }

@@ -10,6 +10,7 @@ use crate::kind::service::{Service, ServiceSpec};
 use crate::kind::virtual_host::action::{Action, FilesAction};
 use crate::kind::virtual_host::limits::RouteLimits;
 use crate::kind::virtual_host::service_hosts::is_service_host;
+use crate::policy::add_slash::AddSlash;
 use crate::policy::buffering::{Buffering, BufferingSpec};
 use crate::policy::error_pages::{ErrorPageSpec, ErrorPages};
 use crate::policy::files::FileScope;
@@ -95,6 +96,7 @@ impl<'a> RouteCompiler<'a> {
             retry,
             upgrades: _,
             hash,
+            sticky,
             mirror,
             subset,
             headers,
@@ -120,23 +122,21 @@ impl<'a> RouteCompiler<'a> {
         let limits = self.limits(spec, service.is_some());
         let mirrors = mirror.iter().map(|spec| spec.compile(self.context));
         let own_pages = ErrorPageSpec::compile_all(error_pages, &self.file_scope);
+        let rewrite = rewrite.as_ref().map(|spec| Arc::new(spec.compile(matches)));
+        let retry = (retry.as_ref()).map(|spec| Arc::new(spec.compile(PolicySource::Route)));
         let key = name.clone().map_or(RouteKey::Index(index), RouteKey::Name);
         Some(Route {
             virtual_host: self.context.resource.name(),
             index,
             name: name.as_ref().map(|name| name.shared().clone()),
             action,
-            rewrite: match rewrite {
-                Some(spec) => Arc::new(spec.compile(matches)),
-                None => self.no_rewrite.clone(),
-            },
+            add_slash: rewrite.as_deref().and_then(AddSlash::new),
+            rewrite: rewrite.unwrap_or_else(|| self.no_rewrite.clone()),
             limits,
-            retry: match retry {
-                Some(spec) => Arc::new(spec.compile(PolicySource::Route)),
-                None => self.defaults.inherited.retry.clone(),
-            },
+            retry: retry.unwrap_or_else(|| self.defaults.inherited.retry.clone()),
             upgrades: self.upgrades(spec, service.as_deref()),
             hash: hash.iter().filter_map(HashSpec::compile).collect(),
+            sticky: sticky.as_ref().map(|spec| Box::new(spec.compile())),
             mirror: mirrors.collect::<Option<_>>()?,
             headers: self.headers(headers)?,
             telemetry: self.host_telemetry.with(access_log.as_deref(), *tracing),

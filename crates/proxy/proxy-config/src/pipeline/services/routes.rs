@@ -88,6 +88,8 @@ fn unlimited_route(virtual_host: &ResourceName, to: Split) -> Route {
         }),
         upgrades: Upgrades::default(),
         hash: Box::default(),
+        sticky: None,
+        add_slash: None,
         mirror: Box::default(),
         headers: Default::default(),
         telemetry: Default::default(),

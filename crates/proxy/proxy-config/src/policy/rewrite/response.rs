@@ -112,6 +112,11 @@ pub struct ResponseRewrite {
 }
 
 impl ResponseRewrite {
+    /// With `urls`, only what the config lists is changed.
+    pub(crate) fn reverses_prefix(&self) -> bool {
+        self.urls.is_none()
+    }
+
     /// Whether a response has any header that may need rewriting.
     pub fn applies_to(headers: &HeaderList) -> bool {
         EDITS.iter().any(|(name, _)| headers.contains_key(name))

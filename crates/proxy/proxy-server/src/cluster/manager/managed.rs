@@ -130,7 +130,14 @@ impl ManagedCluster {
         zone: Option<&str>,
         is_sample: bool,
     ) -> EndpointSet {
-        let groups = build_groups(&self.cluster, &self.fitness(health), zone);
+        let fitness = self.fitness(health);
+        // Requests avoid these endpoints, so no failed connect would report them.
+        for (index, endpoint) in self.cluster.endpoints.iter().enumerate() {
+            if !fitness.is_available(index) || fitness.is_unreachable(index) {
+                self.shared.dialer.report_failed_name(endpoint);
+            }
+        }
+        let groups = build_groups(&self.cluster, &fitness, zone);
         let before = self.shared.endpoint_set.newest();
         let now = Instant::now().into_std();
         let since = eligible_since(&self.cluster, &groups, before.as_deref(), now);

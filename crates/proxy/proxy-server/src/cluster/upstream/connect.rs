@@ -242,7 +242,7 @@ async fn open(
         let (stream, link) = Box::pin(establishing).await?;
         Ok((stream, Some(Rc::new(link))))
     };
-    let record = |reached| target.backoff.record(reached);
+    let record = |reached| upstream.record_connect(endpoint, reached);
     let may_be_mismatch = |rejected| {
         is_connected.get() && upstream.may_be_sni_mismatch(endpoint, scope.host, rejected)
     };

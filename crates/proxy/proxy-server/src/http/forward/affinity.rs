@@ -68,7 +68,7 @@ impl Affinity {
                 HashOn::Header(name) => input.header(name),
                 HashOn::SourceIp => Some(address_key(input.client)),
                 HashOn::QueryParameter(name) => input.query_parameter(name),
-                HashOn::Cookie { name, new } => match (input.cookie(name), new) {
+                HashOn::Cookie { name, new } => match (cookie(input.received, name), new) {
                     (Some(value), _) => Some(hash(value, 0)),
                     (None, Some(new)) => affinity.generate_cookie(name, new, rng),
                     (None, None) => None,
@@ -91,20 +91,7 @@ impl Affinity {
             return None;
         }
         let value = format!("{:016x}", rng.random::<u64>());
-        let mut text = format!("{name}={value}");
-        if !new.ttl.is_zero() {
-            // `Max-Age` counts whole seconds, and 0 would expire the cookie at once.
-            let seconds = new.ttl.as_secs().max(1).to_string();
-            text.push_str("; Max-Age=");
-            text.push_str(&seconds);
-        }
-        if let Some(path) = &new.path {
-            text.push_str("; Path=");
-            text.push_str(path);
-        }
-        text.extend(new.attributes.iter().map(|it| format!("; {it}")));
-        text.push_str("; HttpOnly");
-        self.cookie = Some(HeaderValue::try_from(text.into_bytes()).ok()?);
+        self.cookie = Some(HeaderValue::try_from(new.header(name, &value).into_bytes()).ok()?);
         Some(hash(value.as_bytes(), 0))
     }
 }
@@ -137,21 +124,6 @@ impl HashInput<'_> {
         Some(values.iter().fold(0, |seed, value| hash(value, seed)))
     }
 
-    /// The unquoted value of the first cookie with this name.
-    fn cookie(&self, name: &str) -> Option<&[u8]> {
-        let lists = self.received.get_all(Token::Cookie);
-        let mut pairs = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
-        let value = pairs.find_map(|pair| {
-            let pair = pair.trim_ascii();
-            let value = pair.strip_prefix(name.as_bytes())?;
-            value.strip_prefix(b"=")
-        })?;
-        let unquoted = value
-            .strip_prefix(b"\"")
-            .and_then(|v| v.strip_suffix(b"\""));
-        Some(unquoted.unwrap_or(value))
-    }
-
     fn query_parameter(&self, name: &str) -> Option<u64> {
         let query = self.query.strip_prefix('?')?;
         let value = query.split('&').find_map(|pair| {
@@ -160,6 +132,21 @@ impl HashInput<'_> {
         })?;
         Some(hash(value.as_bytes(), 0))
     }
+}
+
+/// The unquoted value of the first cookie with this name.
+pub(super) fn cookie<'h>(headers: &'h HeaderList, name: &str) -> Option<&'h [u8]> {
+    let lists = headers.get_all(Token::Cookie);
+    let mut pairs = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
+    let value = pairs.find_map(|pair| {
+        let pair = pair.trim_ascii();
+        let value = pair.strip_prefix(name.as_bytes())?;
+        value.strip_prefix(b"=")
+    })?;
+    let unquoted = value
+        .strip_prefix(b"\"")
+        .and_then(|v| v.strip_suffix(b"\""));
+    Some(unquoted.unwrap_or(value))
 }
 
 /// The hash key of an address. Like Envoy, it hashes the textual form.
@@ -189,7 +176,7 @@ pub(crate) fn check_client_identity(bytes: &[u8]) {
         peer: "10.0.0.1",
         client: [10, 0, 0, 1].into(),
     };
-    assert!(input.cookie("id").is_none_or(|it| !it.contains(&b';')));
+    assert!(cookie(&headers, "id").is_none_or(|it| !it.contains(&b';')));
     assert!(input.query_parameter("id").is_none() || input.query.contains("id"));
     let client = |hops| {
         let policy = proxy_config::compiled::ForwardingPolicy {

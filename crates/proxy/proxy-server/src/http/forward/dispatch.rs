@@ -184,6 +184,12 @@ fn pick(request: &UpstreamRequest<'_>, retries: &RetryState<'_>, group: usize) -
         let endpoint = upstream.pick_named(name, &retries.failed)?;
         return Some(Choice { group, endpoint });
     }
+    if context.route.sticky.is_some()
+        && let Some(endpoint) = super::sticky::endpoint(context, upstream, request.subset)
+        && !retries.failed.contains(&endpoint)
+    {
+        return Some(Choice { group, endpoint });
+    }
     let pick = PickContext {
         key: request.affinity.key,
         avoid: &retries.failed,

@@ -304,9 +304,12 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
 
     /// Comes after the filters, so that header edits cannot remove the cookie.
     pub(super) fn add_affinity_cookie(&mut self) {
+        let headers = &mut self.client.response.headers;
         if let Some(cookie) = &self.request.affinity.cookie {
-            let headers = &mut self.client.response.headers;
             headers.append(Token::SetCookie, cookie.clone());
+        }
+        if self.request.context.route.sticky.is_some() {
+            super::sticky::set_cookie(self.request, self.endpoint, headers);
         }
     }
 

@@ -117,6 +117,15 @@ impl ProxyServer {
         self.local_dialer.reachability()
     }
 
+    /// Passes `observer` the DNS name of each endpoint that fails a connect or leaves service. It
+    /// replaces the previous one, and must not block.
+    pub fn observe_failed_names(
+        &self,
+        observer: impl Fn(&proxy_config::DnsName) + Send + Sync + 'static,
+    ) {
+        self.local_dialer.observe_failed_names(Box::new(observer));
+    }
+
     /// Whether an endpoint of `cluster` (`namespace/name`) gets none of the traffic for `subset`
     /// because it has not passed a health check yet.
     pub fn is_held(&self, cluster: &str, subset: Option<&Labels>, address: SocketAddr) -> bool {

@@ -6,9 +6,10 @@ use crate::kind::filter::RouteFilters;
 use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::limits::RouteLimits;
 use crate::kind::virtual_host::mirror::Mirror;
+use crate::policy::add_slash::AddSlash;
 use crate::policy::error_pages::ErrorPages;
 use crate::policy::files::Maintenance;
-use crate::policy::hash::HashPolicy;
+use crate::policy::hash::{HashPolicy, NewCookie};
 use crate::policy::headers::HeaderChanges;
 use crate::policy::retry::compiled::RetryPolicy;
 use crate::policy::rewrite::Rewrite;
@@ -29,6 +30,8 @@ pub struct Route {
     pub action: Action,
     /// The path and host rewrite. Shared by all routes that have none.
     pub rewrite: Arc<Rewrite>,
+    /// The redirect for the prefix that `rewrite` strips, if it has one.
+    pub add_slash: Option<Box<AddSlash>>,
     /// Timeouts and size limits. Shared by adjacent routes with the same values.
     pub limits: Arc<RouteLimits>,
     /// The retry policy. Shared by all routes that use the default.
@@ -37,6 +40,8 @@ pub struct Route {
     pub upgrades: Upgrades,
     /// The hash policies, for clusters that use consistent hashing.
     pub hash: Box<[HashPolicy]>,
+    /// The cookie that names a client's endpoint, if sessions are sticky.
+    pub sticky: Option<Box<NewCookie>>,
     /// The clusters that receive copies of requests.
     pub mirror: Box<[Mirror]>,
     /// The header mutations of the virtual host, then those of the route.

@@ -40,6 +40,8 @@ fn host(host_name: &str, domains: &[&str], conditions: Vec<Conditions>) -> Arc<V
                 retry: Arc::new(RetryPolicy::BUILT_IN),
                 upgrades: Upgrades::default(),
                 hash: Box::new([]),
+                sticky: None,
+                add_slash: None,
                 mirror: Box::default(),
                 headers: Default::default(),
                 telemetry: Default::default(),
