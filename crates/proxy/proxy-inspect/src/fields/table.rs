@@ -291,7 +291,8 @@ const CLASSIFIED: &[(Class, &str)] = &[
     ),
     (
         Class::Traffic(Traffic::Workload),
-        "Service: user egress keys",
+        "Service: user egress keys
+        KeysPrefixSpec: prefix access",
     ),
 ];
 

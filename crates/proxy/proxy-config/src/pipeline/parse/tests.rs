@@ -49,7 +49,7 @@ fn reports_every_unknown_field_with_position_and_suggestion() {
              match, filters, skip_filters, to, \
              rewrite, redirect, respond, files, timeout, idle_timeout, max_stream_duration, \
              grpc_timeout_max, max_request_body, buffering, \
-             retry, upgrades, hash, mirror, subset, headers, \
+             retry, upgrades, hash, sticky, mirror, subset, headers, \
              error_pages, maintenance, access_log, tracing (in.yaml:10:3)",
         ]
     );

@@ -369,7 +369,7 @@ fn an_edge_route_that_bypasses_a_services_split_is_reported() {
         (SPLIT, "", SPLIT, false),
         (STABLE, "", SPLIT, false),
         ("{to: {service: next}}", "", SPLIT, false),
-        (WHOLE, "", "{to: {service: web}, retry: {times: 1}}", false),
+        (WHOLE, "", "{to: {service: web}, retry: {times: 0}}", false),
         (
             WHOLE,
             "",
