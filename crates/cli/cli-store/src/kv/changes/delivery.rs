@@ -39,6 +39,8 @@ struct Progress {
     done: BTreeSet<String>,
     /// The followers that lack it.
     behind: BTreeMap<String, Follower>,
+    /// The followers that have exited before they confirmed it.
+    ended: BTreeSet<String>,
     /// What else the last view has left open.
     awaited: Vec<String>,
     /// What cannot be waited for.
@@ -51,26 +53,59 @@ struct Follower {
     absent_since: Option<Instant>,
 }
 
+/// A wait that knows the followers from before the write, which the change may crash.
+pub(super) struct Wait {
+    prefix: Bytes,
+    limit: Duration,
+    progress: Progress,
+}
+
 impl WaitFlag {
+    /// Call it before the write.
+    pub(super) async fn begin(
+        &self,
+        prefix: &Bytes,
+        session: &Session,
+    ) -> Result<Option<Wait>, CommandError> {
+        let Some(limit) = self.wait else {
+            return Ok(None);
+        };
+        let view = query().send::<Instances>(session).await.map_err(|error| {
+            let message = format!(
+                "nothing was written, because --wait cannot list the instances, which needs `read` \
+                 on /skein/config/NAMESPACE/ of their Service: {}",
+                error.message
+            );
+            CommandError::new(error.kind, message)
+        })?;
+        Ok(Some(Wait {
+            prefix: prefix.clone(),
+            limit,
+            progress: Progress::awaiting(&view, prefix),
+        }))
+    }
+}
+
+fn query() -> ViewQuery {
+    ViewQuery::new(ViewName::Instances)
+        .with("settings", Some(true))
+        .with("limit", Some(u32::MAX))
+}
+
+impl Wait {
     /// Call it after the write. It also waits if nothing was written, so that it can be repeated.
     pub(super) async fn run(
-        &self,
-        prefix: &[u8],
+        self,
         session: &Session,
         output: &mut Output<'_>,
     ) -> Result<(), CommandError> {
-        let Some(limit) = self.wait else {
-            return Ok(());
-        };
-        let (start, mut progress) = (Instant::now(), Progress::default());
+        let (prefix, limit, mut progress) = (&self.prefix, self.limit, self.progress);
+        let start = Instant::now();
         let revision = revision(prefix, session)
             .await
             .map_err(|it| unchecked(&it.message))?;
-        let query = ViewQuery::new(ViewName::Instances)
-            .with("settings", Some(true))
-            .with("limit", Some(u32::MAX));
         loop {
-            match query.send::<Instances>(session).await {
+            match query().send::<Instances>(session).await {
                 Ok(view) => progress.observe(&view, prefix, revision, Instant::now()),
                 Err(error) if error.kind == ErrorKind::Unreachable => {
                     progress.awaited = vec![error.message];
@@ -102,7 +137,33 @@ fn unchecked(cause: &str) -> CommandError {
     CommandError::new(ErrorKind::NotApplied, message)
 }
 
+/// Whether a read of `key`, which may be a prefix, can include keys below `prefix`.
+fn overlaps(key: &str, prefix: &[u8]) -> bool {
+    key.as_bytes().starts_with(prefix) || (key.ends_with('/') && prefix.starts_with(key.as_bytes()))
+}
+
 impl Progress {
+    /// Awaits the followers in a view from before the write.
+    fn awaiting(view: &Instances, prefix: &[u8]) -> Self {
+        let mut progress = Self::default();
+        for service in &view.services {
+            let rows = service.keys.iter().flat_map(|it| &it.instances);
+            for row in rows.filter(|it| it.follows && it.keys.iter().any(|it| overlaps(it, prefix)))
+            {
+                let name = format!("{}: {}", short_name(&service.name), row.name());
+                let follower = Follower {
+                    row: KeysRow {
+                        state: KeysState::Unknown,
+                        ..row.clone()
+                    },
+                    absent_since: None,
+                };
+                progress.behind.insert(name, follower);
+            }
+        }
+        progress
+    }
+
     fn observe(&mut self, view: &Instances, prefix: &[u8], revision: i64, now: Instant) {
         let (server, missing) = (&view.origin.reported_by, &view.origin.missing);
         (self.awaited, self.warnings) = (Vec::new(), Vec::new());
@@ -112,10 +173,7 @@ impl Progress {
                 None => format!("the server {server} reports no keys of instances, as in 0.6"),
             });
         }
-        let overlaps = |key: &String| {
-            key.as_bytes().starts_with(prefix)
-                || (key.ends_with('/') && prefix.starts_with(key.as_bytes()))
-        };
+        let overlaps = |key: &String| overlaps(key, prefix);
         let (earlier, mut is_used) = (std::mem::take(&mut self.behind), false);
         for service in &view.services {
             let Some(keys) = &service.keys else { continue };
@@ -129,6 +187,7 @@ impl Progress {
                 if self.done.contains(&name) || !(is_affected || is_known_follower) {
                     continue;
                 }
+                self.ended.remove(&name);
                 if row.state == KeysState::Current {
                     self.done.insert(name);
                 } else if row.follows || is_known_follower {
@@ -176,8 +235,13 @@ impl Progress {
             let has_exited = follower
                 .absent_since
                 .is_some_and(|it| now >= it + ABSENCE_MAX);
-            if !has_exited && !self.done.contains(&name) {
-                self.behind.entry(name).or_insert(follower);
+            if self.done.contains(&name) || self.behind.contains_key(&name) {
+                continue;
+            }
+            if has_exited {
+                self.ended.insert(name);
+            } else {
+                self.behind.insert(name, follower);
             }
         }
     }
@@ -186,8 +250,11 @@ impl Progress {
         for warning in &self.warnings {
             output.note(&format!("warning: {warning}"));
         }
-        let (done, all) = (self.done.len(), self.done.len() + self.behind.len());
-        if is_done {
+        let (done, all) = (
+            self.done.len(),
+            self.done.len() + self.behind.len() + self.ended.len(),
+        );
+        if is_done && self.ended.is_empty() {
             output.note(&match done {
                 0 => "no instance is known to follow these keys over HTTP".to_owned(),
                 1 => "1 instance has the keys".to_owned(),
@@ -196,14 +263,17 @@ impl Progress {
             return Ok(());
         }
         let message = format!(
-            "the keys are written, but the wait timed out when {done} of {all} known instances had \
+            "the keys are written, but only {done} of {all} known instances have \
              them; see `skein services SERVICE`"
         );
         let mut error = CommandError::new(ErrorKind::NotApplied, message);
         let behind = self.behind.iter().map(|(name, it)| describe(name, &it.row));
+        let ended =
+            (self.ended.iter()).map(|name| format!("{name} ended before it confirmed the keys"));
+        let lines = ended.chain(behind).chain(self.awaited);
         error
             .diagnostics
-            .extend(behind.chain(self.awaited).map(DiagnosticLine::from_text));
+            .extend(lines.map(DiagnosticLine::from_text));
         Err(error)
     }
 }
@@ -274,6 +344,26 @@ mod tests {
         ] {
             let views = [view(&[follower(followed, KeysState::Behind)])];
             assert_eq!(is_done(&views, prefix), !is_awaited, "{followed} {prefix}");
+        }
+    }
+
+    #[test]
+    fn a_follower_that_the_change_ends_is_named() {
+        let before = view(&[follower("shop/", KeysState::Current)]);
+        for (prefix, after, ended) in [
+            ("shop/", view(&[]), 1),
+            ("shop/", before.clone(), 0),
+            ("blog/", view(&[]), 0),
+        ] {
+            let (mut progress, start) = (
+                Progress::awaiting(&before, prefix.as_bytes()),
+                Instant::now(),
+            );
+            for now in [start, start + ABSENCE_MAX] {
+                progress.observe(&after, prefix.as_bytes(), 5, now);
+            }
+            assert!(progress.behind.is_empty());
+            assert_eq!(progress.ended.len(), ended, "{prefix}");
         }
     }
 
