@@ -146,8 +146,20 @@ fn json_is_declared_only_once_the_stored_values_are_json() {
 
     // As text, this string would come back as a boolean.
     let parent = ["kv", "apply", "-f-", "--prefix=/"];
-    mesh.apply(&POLICY.replace("shop/", "/shop/"));
+    mesh.apply("{kind: KeyPolicy, name: nested, prefix: /shop/, values: json}");
     let refused = mesh.skein_with_input(&parent, b"shop: {new: 'true'}");
     assert!(refused.exits(REFUSED).stderr.contains("/shop/new"));
     mesh.skein_with_input(&parent, b"motd: hello").ok();
+}
+
+#[test]
+fn force_is_not_offered_against_a_policy() {
+    let mesh = Mesh::start(1);
+    mesh.apply("{kind: KeyPolicy, name: shop, prefix: shop/, values: json}");
+    mesh.apply("{kind: Service, name: shop, keys: {prefix: shop/}}");
+    let refusal = mesh.skein(&["put", "shop/host", "db2"]).stderr;
+    assert!(
+        refusal.contains("KeyPolicy/shop") && !refusal.contains("--force"),
+        "{refusal}"
+    );
 }

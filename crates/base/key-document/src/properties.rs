@@ -55,9 +55,11 @@ pub fn parse_properties(text: &str) -> Result<Vec<Property>, PropertiesError> {
             continue;
         }
         let (name, value) = split(&joined);
-        let (name, value) = unescape(name).zip(unescape(value)).ok_or(error(
-            "a `\\u` is not followed by the code of a character; write `\\\\` for a backslash",
-        ))?;
+        let (name, value) = unescape(name).zip(unescape(value)).ok_or_else(|| {
+            error(
+                "a `\\u` is not followed by the code of a character; write `\\\\` for a backslash",
+            )
+        })?;
         properties.push(Property { name, value, line });
     }
     Ok(properties)

@@ -264,7 +264,9 @@ impl Render {
             return Ok(());
         };
         for (index, (file, staged)) in files.iter().zip(staged).enumerate() {
-            let path = staged.as_mut().map_or(Ok(file.path()), Staged::path);
+            let path = staged
+                .as_mut()
+                .map_or_else(|| Ok(file.path()), Staged::path);
             let path = path.map_err(|error| {
                 CommandError::failed(format!("failed to write a temporary file: {error}"))
             })?;

@@ -13,6 +13,7 @@ use node_config::cache::ConfigCache;
 use node_config::staging::record::unix_ms;
 use node_mesh::reports::{Fetched, Reporters};
 use node_services::catalog::Catalog;
+use proxy_config::resource::NodeSelector;
 use store_mvcc::Image;
 use store_raft::RaftStatus;
 use tokio::sync::watch;
@@ -129,4 +130,16 @@ fn quorum_loss(status: &v1::StatusResponse, raft: &RaftStatus) -> Option<String>
     }));
     let describe = || format!("{loss}, so reads and writes fail; {}", loss.remedy());
     loss.lacks_majority().then(describe)
+}
+
+/// The labels of a node that does not respond may be unknown.
+pub(super) fn may_select(selector: &NodeSelector, node: &str, context: &Context) -> bool {
+    match selector {
+        NodeSelector::Names(names) => names.iter().any(|it| it.as_str() == node),
+        NodeSelector::Labels(wanted) => {
+            let known = context.status.nodes.iter().find(|it| it.name == node);
+            let labels = known.map(|it| &it.labels).filter(|it| !it.is_empty());
+            labels.is_none_or(|it| wanted.iter().all(|(key, value)| it.get(key) == Some(value)))
+        }
+    }
 }

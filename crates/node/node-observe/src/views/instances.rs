@@ -6,10 +6,9 @@ use node_config::history::Access;
 use node_mesh::reports::{Fetched, Reporters};
 use node_services::catalog::Catalog;
 use proxy_config::compiled::ResourceName;
-use proxy_config::resource::NodeSelector;
 use store_mvcc::{Caller, Image};
 
-use crate::views::context::Context;
+use crate::views::context::{Context, may_select};
 use crate::views::keys::{Delivery, redact};
 use crate::views::parameters::Parameters;
 use crate::views::settings;
@@ -92,18 +91,6 @@ pub(super) fn build(
         services,
         omitted,
     })
-}
-
-/// The labels of a node that does not respond may be unknown.
-pub(super) fn may_select(selector: &NodeSelector, node: &str, context: &Context) -> bool {
-    match selector {
-        NodeSelector::Names(names) => names.iter().any(|it| it.as_str() == node),
-        NodeSelector::Labels(wanted) => {
-            let known = context.status.nodes.iter().find(|it| it.name == node);
-            let labels = known.map(|it| &it.labels).filter(|it| !it.is_empty());
-            labels.is_none_or(|it| wanted.iter().all(|(key, value)| it.get(key) == Some(value)))
-        }
-    }
 }
 
 /// The namespace and the name in a `service` parameter.

@@ -11,8 +11,7 @@ use store_mvcc::{Caller, Image, KeyRange};
 use store_server::{KeyTarget, SERVICE_USER_PREFIX};
 use tonic::codegen::http::HeaderValue;
 
-use crate::views::context::Context;
-use crate::views::instances::may_select;
+use crate::views::context::{Context, may_select};
 
 /// How many keys and prefixes of one Service a view renders. Instances with others are unknown.
 const TARGETS_MAX: usize = 256;

@@ -100,7 +100,7 @@ impl KeyPolicySpec {
     pub fn checker(&self) -> Result<Option<ValueChecker>, String> {
         let schema = self.schema.as_ref().map(|it| &it.0);
         let is_json = schema.is_some() || self.values.is_some();
-        let format = self.format.or(is_json.then_some(Format::Json));
+        let format = self.format.or_else(|| is_json.then_some(Format::Json));
         format.map(|it| ValueChecker::new(it, schema)).transpose()
     }
 }

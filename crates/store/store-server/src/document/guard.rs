@@ -13,7 +13,8 @@ use model::{CONFIG_PREFIX, ConfigRevision};
 use parking_lot::Mutex;
 use store_api::verdict::DOCUMENT_REFUSED;
 use store_mvcc::{
-    Caller, Command, Image, KeyEvent, KeyRange, Machine, Proposal, SharedKeyValue, printable,
+    Caller, Command, Image, KeyEvent, KeyPolicy, KeyRange, Machine, Proposal, PutOp,
+    SharedKeyValue, printable,
 };
 use tonic::Status;
 
@@ -98,7 +99,14 @@ impl DocumentGuard {
         command: &Command,
         hidden: Hidden,
     ) -> Result<(), Status> {
-        if !self.needs_check(before, command) {
+        // The KeyPolicy refuses these even by force, and has the better remedy.
+        let breaks_policy = |put: &PutOp| {
+            KeyPolicy::holds_json(before.key_policies(), &put.key)
+                && !put.ignore_value
+                && !key_document::is_lock(&put.key, &put.value, put.lease)
+                && key_document::check_json(&put.value).is_err()
+        };
+        if !self.needs_check(before, command) || command.any_put(breaks_policy) {
             return Ok(());
         }
         let mut trial = Machine::from_image(before.clone());
