@@ -241,7 +241,8 @@ fn lose_response(mesh: &mut SecureMesh, keys: &mut Keys) -> usize {
     signal_followers(mesh, leader, Signal::STOP);
     let logged = |node: &Node| node.metric("skein_raft_last_log_index");
     let before = logged(&mesh.nodes[leader]);
-    keys.put("/a", "lost");
+    // The check of the Service's document would wait for the followers before the proposal.
+    keys.send("PUT", "/a", "skein-force: true\r\n", "lost");
     until("the write is proposed", || {
         logged(&mesh.nodes[leader]) > before
     });
