@@ -20,7 +20,7 @@ const AMBIGUOUS_START: &str =
     "programs read a value that starts like this differently; put it in single quotes";
 const AMBIGUOUS_DOLLAR: &str = "programs read a `$` in this value differently; write `${NAME}` for \
      a variable that an earlier line sets, or use single quotes to keep the text";
-const TOO_LARGE: &str = "the values are larger than a Secret can be; split the file";
+const TOO_LARGE: &str = "the values are larger than 512 KiB; split the file";
 
 const COMPOSE_DOLLAR: &str = "has a `$` that Skein keeps, but Compose would replace; if this file \
      was for Compose, write the value that Compose read, in single quotes";
@@ -294,6 +294,13 @@ mod tests {
                 "{line}"
             );
         }
+    }
+
+    #[test]
+    fn the_error_for_large_values_gives_the_limit() {
+        let error = parse_env_file(&format!("A=1\nB={}", "x".repeat(SECRET_BYTES_MAX)));
+        let limit = format!("{} KiB", SECRET_BYTES_MAX >> 10);
+        assert!(error.unwrap_err().0.contains(&limit));
     }
 
     proptest! {
