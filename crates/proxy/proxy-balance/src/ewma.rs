@@ -1,5 +1,8 @@
 //! Peak EWMA, as in Finagle and Linkerd: a moving average of response time that jumps to peaks
 //! immediately and decays slowly.
+//!
+//! A failure without a response is no latency, or an outage would outlast its end by a minute. It
+//! suspends the endpoint briefly instead.
 
 use std::time::{Duration, Instant};
 
@@ -9,9 +12,8 @@ const DECAY: Duration = Duration::from_secs(10);
 const DEFAULT_LATENCY: Duration = Duration::from_millis(30);
 /// The minimum estimate. At zero, in-flight requests would no longer affect the cost.
 const FLOOR: Duration = Duration::from_micros(100);
-/// The minimum latency recorded for an attempt without a response. Otherwise an endpoint that
-/// refuses connections would look fastest.
-const FAILURE_PENALTY: Duration = Duration::from_secs(1);
+/// The least time for which an attempt without a response suspends its endpoint. The most is [`DECAY`].
+const SUSPENSION_MIN: Duration = Duration::from_secs(1);
 /// The weight of one request in the failure rate. A healthy endpoint counts as failing after four
 /// consecutive failures.
 const FAILURE_ALPHA: f64 = 0.2;
@@ -24,8 +26,12 @@ pub struct Ewma {
     seconds: f64,
     updated_at: Instant,
     measured: bool,
-    /// The moving average of the share of failed requests.
+    /// The moving average of the share of error responses.
     failure_rate: f64,
+    /// Set from a failure without a response until the next response.
+    suspended_until: Option<Instant>,
+    /// Attempts that started earlier have measured an outage.
+    counts_from: Option<Instant>,
 }
 
 impl Ewma {
@@ -46,12 +52,30 @@ impl Ewma {
             updated_at: now,
             measured: false,
             failure_rate: 0.0,
+            suspended_until: None,
+            counts_from: None,
         }
+    }
+
+    /// The same estimate, which the attempts that started before `now` no longer change.
+    #[must_use]
+    pub fn ignoring_before(self, now: Instant) -> Self {
+        Self {
+            counts_from: Some(now),
+            ..self
+        }
+    }
+
+    fn counts(&self, took: Duration, now: Instant) -> bool {
+        self.counts_from
+            .is_none_or(|from| took <= now.saturating_duration_since(from))
     }
 
     /// Records a response after `took`. A sample above the estimate replaces it.
     pub fn observe(&mut self, took: Duration, now: Instant) {
-        self.record(took, false, now);
+        if self.counts(took, now) {
+            self.record(took, false, now);
+        }
     }
 
     fn record(&mut self, took: Duration, failed: bool, now: Instant) {
@@ -66,17 +90,24 @@ impl Ewma {
         };
         self.updated_at = now;
         self.measured = true;
+        self.suspended_until = None;
     }
 
-    /// Records an attempt that failed after `took` without a response.
+    /// Records an attempt that failed after `took` without a response. The endpoint ranks last for
+    /// about as long again, or until it responds.
     pub fn fail(&mut self, took: Duration, now: Instant) {
-        self.record(took.max(FAILURE_PENALTY), true, now);
+        if self.counts(took, now) {
+            let until = now + took.clamp(SUSPENSION_MIN, DECAY);
+            self.suspended_until = self.suspended_until.max(Some(until));
+        }
     }
 
     /// Records an error response after `took`. It never lowers the estimate. A single error does
     /// not raise it either, since the request may be to blame.
     pub fn observe_error(&mut self, took: Duration, now: Instant) {
-        self.record(took.max(Duration::from_secs_f64(self.seconds)), true, now);
+        if self.counts(took, now) {
+            self.record(took.max(Duration::from_secs_f64(self.seconds)), true, now);
+        }
     }
 
     /// The estimate in seconds.
@@ -90,13 +121,14 @@ impl Ewma {
         } else {
             self.seconds
         };
-        let is_failing = self.failure_rate(now) > 0.5;
+        // One request at a time tests an endpoint that may hang. That rule ends too, because what is
+        // in flight may be a stream.
+        let extension = if idle { Duration::ZERO } else { DECAY };
+        let is_suspended = self
+            .suspended_until
+            .is_some_and(|until| now < until + extension);
+        let is_failing = is_suspended || self.failure_rate(now) > 0.5;
         seconds.max(FLOOR.as_secs_f64()) + if is_failing { FAILING_SECONDS } else { 0.0 }
-    }
-
-    /// When the last attempt was recorded, or else when the estimate was created.
-    pub fn updated_at(&self) -> Instant {
-        self.updated_at
     }
 
     /// The failure rate, which decays like the latency.
@@ -181,12 +213,37 @@ mod tests {
     }
 
     #[test]
-    fn fast_failures_are_penalized() {
+    fn a_failure_suspends_the_endpoint_and_leaves_no_trace() {
+        for (took, suspension) in [
+            (MS, SUSPENSION_MIN),
+            (3000 * MS, 3000 * MS),
+            (9 * DECAY, DECAY),
+        ] {
+            let start = Instant::now();
+            let mut ewma = Ewma::new([], start);
+            ewma.observe(5 * MS, start);
+            let before = ewma;
+            (0..20).for_each(|_| ewma.fail(took, start));
+            let end = start + suspension;
+            assert!(ewma.seconds(start + suspension / 2, true) > FAILING_SECONDS);
+            assert!(ewma.seconds(end, true) < 0.005);
+            assert!(ewma.seconds(end, false) > FAILING_SECONDS);
+            near(&ewma, end + DECAY, false, 5.0);
+            ewma.observe(5 * MS, start);
+            assert_eq!(ewma, before);
+        }
+    }
+
+    #[test]
+    fn attempts_from_before_an_outage_ended_do_not_count() {
         let start = Instant::now();
-        let mut ewma = Ewma::new([], start);
-        ewma.fail(MS, start);
-        near(&ewma, start, false, 1000.0);
-        ewma.fail(3000 * MS, start);
-        near(&ewma, start, false, 3000.0);
+        let mut ewma = Ewma::new([], start).ignoring_before(start);
+        let (before, now) = (ewma, start + 5 * MS);
+        ewma.observe(6 * MS, now);
+        ewma.observe_error(6 * MS, now);
+        ewma.fail(6 * MS, now);
+        assert_eq!(ewma, before);
+        ewma.observe(5 * MS, now);
+        near(&ewma, now, false, 5.0);
     }
 }

@@ -105,6 +105,11 @@ impl EndpointGroups {
         self.availability.is_held(index) && !group.is_some_and(is_used)
     }
 
+    /// Whether the endpoint at `index` is healthy and not ejected.
+    pub fn is_available(&self, index: usize) -> bool {
+        self.availability.is_available(index)
+    }
+
     /// Whether this node cannot reach the endpoint at `index`.
     pub fn is_unreachable(&self, index: usize) -> bool {
         self.availability.is_unreachable(index)

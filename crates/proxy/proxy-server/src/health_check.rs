@@ -208,6 +208,26 @@ impl HealthChecker {
         }
     }
 
+    /// Checks an endpoint once, without a verdict. A peer's verdict does not show whether its probe
+    /// timed out, which is what the requests that wait at the endpoint need to know.
+    pub fn check_for_timeout(&mut self, endpoint: EndpointKey, probe: HealthCheck) {
+        if self.running.contains_key(&endpoint) {
+            return;
+        }
+        while self.tasks.try_join_next().is_some() {}
+        let (dialer, shared) = (
+            self.dialer.for_cluster(&endpoint.cluster),
+            Arc::clone(&self.shared),
+        );
+        self.tasks.spawn(async move {
+            let _permit = shared.permits.acquire().await;
+            let result = check::check(endpoint.address, &probe, &dialer, &shared.connectors).await;
+            if matches!(result, Err(HealthCheckError::TimedOut)) {
+                dialer.probe_timeouts().add(endpoint);
+            }
+        });
+    }
+
     /// Subscribes to this node's reports, which change only when a verdict does.
     pub fn reports(&self) -> watch::Receiver<Arc<Reports>> {
         self.shared.reports.subscribe()
@@ -406,6 +426,9 @@ impl CheckTask {
         let is_of_traffic_port = self.probe.port.is_none() && self.probe.socket.is_none();
         if is_of_traffic_port && matches!(result, Err(HealthCheckError::TimedOut)) {
             self.dialer.suspect(address);
+        }
+        if matches!(result, Err(HealthCheckError::TimedOut)) {
+            self.dialer.probe_timeouts().add(self.endpoint.clone());
         }
         if let Some(last) = &self.last {
             let result = result.as_ref().copied().map_err(ToString::to_string);

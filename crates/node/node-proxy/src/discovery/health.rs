@@ -293,8 +293,20 @@ impl Assignments {
             }
             if let Some(cluster) = cluster.filter(|_| !review.newly_failing.is_empty()) {
                 self.suspect(proxy, &cluster, &review.newly_failing);
+                if proxy.has_active_requests(&key) {
+                    self.check_for_timeouts(&cluster, &review.newly_failing);
+                }
             }
             consume_budget().await;
+        }
+    }
+
+    /// Has this node find out whether the probes of the `failing` endpoints, which are ascending, time out.
+    fn check_for_timeouts(&mut self, cluster: &Cluster, failing: &[SocketAddr]) {
+        let endpoints = cluster.endpoints.iter();
+        let failing = endpoints.filter(|endpoint| failing.binary_search(&endpoint.address).is_ok());
+        for (key, probe) in failing.filter_map(|endpoint| probe(cluster, endpoint)) {
+            self.checker.check_for_timeout(key, probe);
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! The evidence is the kernel's: retransmissions, and keepalive probes without a response. A slow or
 //! hung application therefore never looks silent. `TCP_USER_TIMEOUT` alone could not tell the two apart,
-//! because it also ends a connection whose peer is not reading.
+//! because it also ends a connection whose peer is not reading. Some paths drop keepalive probes, so those
+//! count only while dials fail too.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -13,6 +14,7 @@ use proxy_config::compiled::{Cluster, TcpKeepalive};
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
+use super::reachability::Reach;
 use crate::net::tcp_state::{
     RETRANSMIT_INTERVAL_DEFAULT, SocketOwner, TcpState, limit_retransmit_interval,
 };
@@ -170,13 +172,13 @@ impl Contact {
 
     /// Takes a sample, and returns for how long the peer has been quiet. With `needs_proof`, a quiet
     /// connection sends keepalive probes at short intervals.
-    pub(super) fn examine(&self, needs_proof: bool, is_unreachable: bool) -> Option<Duration> {
+    pub(super) fn examine(&self, needs_proof: bool, reach: Option<Reach>) -> Option<Duration> {
         let mut quiet = None;
         self.with_socket(|socket| {
             let Some(state) = TcpState::of(socket) else {
                 return self.evidence.set(Evidence::default());
             };
-            let evidence = self.evidence.get().add(state, is_unreachable);
+            let evidence = self.evidence.get().add(state, reach);
             self.evidence.set(evidence);
             if let Err(error) = self.tune(socket, state, needs_proof || evidence.is_in_doubt) {
                 tracing::debug!(%error, "failed to set an option of an upstream socket");
@@ -247,7 +249,7 @@ impl Contact {
 }
 
 impl Evidence {
-    fn add(self, state: TcpState, is_unreachable: bool) -> Self {
+    fn add(self, state: TcpState, reach: Option<Reach>) -> Self {
         let is_continued = state.acknowledged == self.acknowledged;
         let earlier = if is_continued {
             self.unacknowledged_samples
@@ -280,6 +282,11 @@ impl Evidence {
         };
         let quiet = state.quiet.max(blocked).max(doubted);
         let is_stalled = samples >= STALLED_SAMPLES && quiet >= STALLED_TIME;
+        let is_proven = match reach {
+            Some(Reach::Unreachable) => samples > 0,
+            Some(Reach::NotAccepting) => samples >= SILENT_SAMPLES,
+            _ => samples >= SILENT_SAMPLES && state.is_retransmitting,
+        };
         Self {
             unacknowledged_samples: samples,
             acknowledged_samples: clean.min(RECOVERED_SAMPLES),
@@ -288,8 +295,7 @@ impl Evidence {
             is_in_doubt: is_in_doubt || is_stalled,
             quiet,
             is_stalled,
-            is_silent: (samples >= SILENT_SAMPLES || (is_unreachable && samples > 0))
-                && quiet >= SILENT_TIME,
+            is_silent: is_proven && quiet >= SILENT_TIME,
         }
     }
 }
@@ -327,7 +333,7 @@ mod tests {
     use super::*;
 
     fn after(samples: impl IntoIterator<Item = TcpState>) -> Evidence {
-        let add = |evidence: Evidence, state| evidence.add(state, false);
+        let add = |evidence: Evidence, state| evidence.add(state, None);
         samples.into_iter().fold(Evidence::default(), add)
     }
 
@@ -383,7 +389,7 @@ mod tests {
         others[1].bare_segments = 1;
         others[2].acknowledged = 1;
         for state in others {
-            assert_eq!(evidence.add(state, false).quiet, Duration::ZERO);
+            assert_eq!(evidence.add(state, None).quiet, Duration::ZERO);
         }
     }
 
@@ -393,10 +399,14 @@ mod tests {
             quiet: SILENCE_TIMEOUT,
             ..TcpState::default()
         };
-        assert!(!Evidence::default().add(quiet, true).is_silent);
+        assert!(
+            !Evidence::default()
+                .add(quiet, Some(Reach::Unreachable))
+                .is_silent
+        );
         assert!(
             Evidence::default()
-                .add(TcpState { probes: 1, ..quiet }, true)
+                .add(TcpState { probes: 1, ..quiet }, Some(Reach::Unreachable))
                 .is_silent
         );
     }
@@ -415,7 +425,7 @@ mod tests {
                     acknowledged: evidence.acknowledged + u64::from(is_retransmitting),
                     ..TcpState::default()
                 };
-                evidence = evidence.add(state, false);
+                evidence = evidence.add(state, None);
                 prop_assert!(!evidence.is_stalled && !evidence.is_silent);
             }
         }

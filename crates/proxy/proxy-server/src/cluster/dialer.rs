@@ -27,6 +27,7 @@ use tokio::net::TcpStream;
 use self::claims::{AddressClaim, ClaimId, Claims, PortOwner, destination, is_foreign};
 use self::socket::{SocketSource, behind_nat, connect_masked};
 use self::teams::{Teams, teams_of};
+use super::probe_timeouts::ProbeTimeouts;
 use super::reachability::Reachability;
 use crate::net::io::connect_unix;
 
@@ -41,6 +42,7 @@ struct Shared {
     /// Grows after each change of `state`.
     version: AtomicU64,
     reachability: Reachability,
+    probe_timeouts: ProbeTimeouts,
     failed_names: failed_names::FailedNames,
 }
 
@@ -241,6 +243,10 @@ impl Dialer {
 
     pub(crate) fn reachability(&self) -> &Reachability {
         self.local.reachability()
+    }
+
+    pub(crate) fn probe_timeouts(&self) -> &ProbeTimeouts {
+        &self.local.0.probe_timeouts
     }
 
     /// The address that a connection to `endpoint` dials, if that takes an ordinary TCP socket and this

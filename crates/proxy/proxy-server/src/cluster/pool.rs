@@ -57,8 +57,8 @@ pub(crate) struct Endpoint {
     pub(super) attempts: OnceCell<EndpointAttempts>,
     /// The moving average of its response times.
     pub(super) ewma: Cell<Ewma>,
-    /// When its machine was last seen not to respond. Earlier requests do not measure its latency.
-    pub(super) last_stalled: Cell<Option<Instant>>,
+    /// When this node's probe of it last timed out.
+    pub(super) probe_timed_out: Cell<Option<Instant>>,
     /// A filter's call has timed out on it, and no dial is known to have reached it since.
     pub(super) is_doubted: Cell<bool>,
     /// Since when it has been eligible, if it is.
@@ -306,7 +306,7 @@ impl Endpoint {
             active: Cell::new(0),
             attempts: OnceCell::new(),
             ewma: Cell::new(ewma),
-            last_stalled: Cell::new(None),
+            probe_timed_out: Cell::new(None),
             is_doubted: Cell::new(false),
             eligible_since: Cell::new(None),
             idle: RefCell::new(Vec::new()),
@@ -324,6 +324,12 @@ impl Endpoint {
     /// The number of this worker's in-flight requests and TCP connections.
     pub(crate) fn active(&self) -> u32 {
         self.active.get()
+    }
+
+    /// Records that its machine does not respond, so that the requests in flight do not measure its latency.
+    pub(super) fn note_stall(&self) {
+        let now = Instant::now().into_std();
+        self.ewma.update(|ewma| ewma.ignoring_before(now));
     }
 
     /// Whether the load balancer may pick it.

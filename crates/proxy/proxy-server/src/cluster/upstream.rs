@@ -11,6 +11,7 @@ mod named;
 pub(crate) mod pick;
 pub(crate) mod service;
 pub(crate) mod udp;
+pub(crate) mod unresponsive;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -223,7 +224,7 @@ impl Upstream {
     }
 
     /// Records whether a connect has reached `endpoint`.
-    fn record_connect(&self, endpoint: usize, reached: bool) {
+    pub(crate) fn record_connect(&self, endpoint: usize, reached: bool) {
         self.endpoints[endpoint].backoff.record(reached);
         if !reached {
             (self.shared.dialer).report_failed_name(&self.cluster.endpoints[endpoint]);

@@ -13,7 +13,9 @@ use proxy_config::compiled::{Cluster, CompiledConfig};
 use tokio::time::Instant;
 
 use crate::by_address::ByAddress;
-use crate::cluster::{ConnectionMonitor, EndpointSet, PoolSweeps, SharedClusters, Upstream};
+use crate::cluster::{
+    ConnectionMonitor, EndpointSet, PoolSweeps, SharedClusters, Upstream, note_probe_timeouts,
+};
 use crate::context::active_listener::ActiveListener;
 use crate::context::own_listeners::{OwnEndpoints, OwnListeners};
 use crate::net::bind::{BindAddress, Transport};
@@ -59,6 +61,7 @@ struct Upstreams {
     sweeps: PoolSweeps,
     /// As of the last sweep.
     dialer_version: Option<u64>,
+    probe_timeouts_seen: u64,
 }
 
 /// The drain deadline of each cluster, by key. It is unset while the cluster is in the config.
@@ -284,10 +287,12 @@ impl Routing {
         }
     }
 
-    /// Looks for silent upstream connections. Returns whether a request waits on one.
+    /// Looks for silent upstream connections, and for endpoints whose probe has timed out. Returns
+    /// whether a request waits on one.
     pub(crate) fn monitor_connections(&self) -> bool {
-        let used = self.upstreams.borrow();
-        self.monitor.tick(|key| used.by_key.get(key).cloned())
+        let used = &mut *self.upstreams.borrow_mut();
+        let has_timeouts = note_probe_timeouts(&used.by_key, &mut used.probe_timeouts_seen);
+        self.monitor.tick(|key| used.by_key.get(key).cloned()) || has_timeouts
     }
 
     /// Closes expired idle connections, and forgets finished drains.

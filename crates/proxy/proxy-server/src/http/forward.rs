@@ -30,6 +30,7 @@ mod reuse;
 mod silence;
 mod span;
 mod sticky;
+mod suspended;
 mod tunnel;
 mod upgrade;
 pub(crate) mod upload;

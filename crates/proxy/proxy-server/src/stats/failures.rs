@@ -1,6 +1,7 @@
 //! The node's most recent failed requests and connections.
 //!
-//! Errors and client errors have a ring each, so that a scanner's 404s do not displace a rare 502.
+//! Errors and client errors have a ring each, so that a scanner's 404s do not displace a rare 502. A third
+//! has the requests that succeeded because they were repeated.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -24,23 +25,36 @@ const TEXT_BYTES_MAX: usize = 256;
 
 type Ring = VecDeque<Arc<Failure>>;
 
-/// The rings of a node: errors, then client errors. Clones share them.
+/// The index of a ring.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Error,
+    ClientError,
+    Repeat,
+}
+
+/// The rings of a node, by [`Kind`]. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct FailureLog(Arc<Mutex<[Ring; 2]>>);
+pub(crate) struct FailureLog(Arc<Mutex<[Ring; 3]>>);
 
 impl FailureLog {
     /// The failures that `query` selects, newest first.
     pub(crate) fn find(&self, query: &FailureQuery) -> Vec<Failure> {
         // Workers wait for this lock, so only pointers are copied under it.
         let rings = self.rings().clone();
-        let all = rings.iter().flatten().rev();
+        let selected = if query.client_errors {
+            &rings[..]
+        } else {
+            &rings[..=Kind::Error as usize]
+        };
+        let all = selected.iter().flatten().rev();
         let mut found: Vec<_> = all.filter(|failure| query.matches(failure)).collect();
         found.sort_by_key(|failure| Reverse(failure.time_ms));
         found.truncate(query.limit);
         found.into_iter().map(|it| Failure::clone(it)).collect()
     }
 
-    fn rings(&self) -> MutexGuard<'_, [Ring; 2]> {
+    fn rings(&self) -> MutexGuard<'_, [Ring; 3]> {
         self.0.lock()
     }
 }
@@ -51,7 +65,7 @@ pub(crate) struct WorkerFailures {
     node: FailureLog,
     second_started: Cell<Instant>,
     /// The failures added to each ring since then.
-    added: [Cell<u32>; 2],
+    added: [Cell<u32>; 3],
 }
 
 impl WorkerFailures {
@@ -70,12 +84,26 @@ impl WorkerFailures {
         now: Instant,
         describe: impl FnOnce() -> Failure,
     ) {
+        let kind = match class {
+            OutcomeClass::ClientError => Kind::ClientError,
+            OutcomeClass::Success | OutcomeClass::Error => Kind::Error,
+        };
+        self.keep(kind, now, describe);
+    }
+
+    /// The same for a request that succeeded after it was repeated.
+    #[cold]
+    pub(crate) fn add_repeat(&self, now: Instant, describe: impl FnOnce() -> Failure) {
+        self.keep(Kind::Repeat, now, describe);
+    }
+
+    fn keep(&self, kind: Kind, now: Instant, describe: impl FnOnce() -> Failure) {
         if now - self.second_started.get() >= Duration::from_secs(1) {
             self.second_started.set(now);
             self.added.iter().for_each(|added| added.set(0));
         }
-        let is_client_error = class == OutcomeClass::ClientError;
-        let ring = usize::from(is_client_error);
+        let is_client_error = kind == Kind::ClientError;
+        let ring = kind as usize;
         if self.added[ring].get() >= PER_SECOND_MAX {
             return;
         }

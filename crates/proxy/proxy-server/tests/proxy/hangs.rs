@@ -118,14 +118,16 @@ async fn a_hung_endpoint_is_ejected_after_few_requests() {
     })
     .await;
     let full = Blackhole::new().await;
-    for (address, setting) in [
-        (hung.address(), ""),
-        (silent.address, "http: h2"),
-        (full.address, "connect_timeout: 1h"),
+    // With retries, a request that cannot connect moves on before its client gives up.
+    let without_retries = format!("{ROUTE}\n    retry: {{ times: 0 }}");
+    for (address, route, setting) in [
+        (hung.address(), ROUTE, ""),
+        (silent.address, ROUTE, "http: h2"),
+        (full.address, &without_retries, "connect_timeout: 1h"),
     ] {
         let standby = format!("{{ address: '{}', priority: 1 }}", healthy.address());
         let yaml = config(
-            ROUTE,
+            route,
             &format!("{OUTLIER}\n{setting}"),
             &[address, healthy.address()],
         );

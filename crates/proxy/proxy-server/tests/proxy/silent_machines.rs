@@ -1,5 +1,8 @@
 //! Tests of endpoints whose machine drops every packet. The kernel's timers need the real clock.
 
+mod probes;
+mod waiting;
+
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -308,9 +308,7 @@ async fn await_established<T>(
             .filter(|_| !is_connected.get())
         {
             upstream.reachability().suspect(address);
-            upstream.endpoints[endpoint]
-                .last_stalled
-                .set(Some(Instant::now()));
+            upstream.endpoints[endpoint].note_stall();
         }
     };
     let slow = Instant::now() + SLOW_CONNECT;

@@ -74,6 +74,7 @@ impl ConnectionMonitor {
             match reach {
                 Some(Reach::Unreachable) => watched.evacuate(&endpoint, &contacts, &current),
                 Some(Reach::NotAccepting) => endpoint.backoff.extend(),
+                Some(Reach::Suspected) => watched.find_alternative(&endpoint, &contacts, &current),
                 _ => {}
             }
             let is_overdue =
@@ -95,7 +96,6 @@ impl Watched {
         tick: usize,
     ) {
         let is_suspect = reach.is_some_and(Reach::is_suspect);
-        let is_unreachable = reach == Some(Reach::Unreachable);
         let is_doubted = is_suspect || self.reachability.has_unreachable_port(self.address);
         // One probe on every connection also finds those that a quick reboot has ended.
         let probes_all = is_doubted && !std::mem::replace(&mut self.was_doubted, is_doubted);
@@ -118,7 +118,7 @@ impl Watched {
             let has_turn =
                 (index + contacts.len() - first % contacts.len()) % contacts.len() < count;
             if (needs_proof || has_turn || is_suspect || contact.is_unsettled())
-                && let Some(quiet) = contact.examine(needs_proof, is_unreachable)
+                && let Some(quiet) = contact.examine(needs_proof, reach)
             {
                 least_quiet = Some(quiet.min(least_quiet.unwrap_or(quiet)));
             }
@@ -141,8 +141,22 @@ impl Watched {
             self.reachability.suspect(self.address);
         }
         self.stalled_ticks += 1;
-        endpoint.last_stalled.set(Some(Instant::now()));
+        endpoint.note_stall();
         endpoint.close_stalled();
+    }
+
+    /// Dials other endpoints beside the suspect, so that its requests can leave as soon as that dial fails.
+    fn find_alternative(
+        &self,
+        endpoint: &Rc<Endpoint>,
+        contacts: &[Rc<Contact>],
+        current: impl Fn(&str) -> Option<Rc<Upstream>>,
+    ) {
+        if contacts.iter().any(|it| it.is_awaited() && it.is_stalled())
+            && let Some(upstream) = current(&self.cluster)
+        {
+            upstream.has_alternative(EndpointGroups::ALL, endpoint);
+        }
     }
 
     /// Closes an unreachable endpoint's idle connections, and ends the others once their clients would
@@ -226,6 +240,11 @@ impl Upstream {
     /// Whether the endpoint at this index is under suspicion, or has been found unreachable.
     pub(crate) fn is_suspect(&self, endpoint: usize) -> bool {
         self.reach(endpoint).is_some_and(Reach::is_suspect)
+    }
+
+    /// Whether the endpoint at this index neither responds to dials nor acknowledges anything.
+    pub(crate) fn is_unreachable(&self, endpoint: usize) -> bool {
+        self.reach(endpoint) == Some(Reach::Unreachable)
     }
 
     /// Has the endpoint dialled after a call has timed out, unless a recent dial has reached it. A

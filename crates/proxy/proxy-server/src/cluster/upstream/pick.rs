@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proxy_balance::{Load, PickContext};
+use proxy_balance::{Ewma, Load, PickContext};
 use proxy_config::compiled::{Balance, Labels};
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
@@ -21,7 +21,6 @@ use crate::cluster::attempts::EndpointAttempts;
 use crate::cluster::endpoint_set::EndpointSet;
 use crate::cluster::outlier::counters::AttemptOutcome;
 use crate::cluster::pool::client_session::ClientSession;
-use crate::cluster::reachability::Reach;
 
 /// How many endpoints in connect back-off are skipped one pick at a time.
 const SKIP_ONE_BY_ONE_MAX: usize = 8;
@@ -66,12 +65,29 @@ impl Upstream {
         None
     }
 
-    /// Records since when each endpoint has been eligible.
+    /// Records since when each endpoint has been eligible. One that returns starts with a new latency
+    /// estimate, whatever had taken it out of service.
     pub(crate) fn update_ages(&self, endpoint_set: &EndpointSet) {
         let since = endpoint_set.eligible_since.iter();
         let since = since.map(|since| since.map(Instant::from_std));
+        let (mut returned, mut others) = (Vec::new(), Vec::new());
         for (endpoint, since) in self.endpoints.iter().zip(since.clone()) {
-            endpoint.eligible_since.set(since);
+            let has_changed = endpoint.eligible_since.replace(since) != since;
+            if !self.tracks_latency() || since.is_none() || endpoint.attempts.get().is_none() {
+                continue;
+            }
+            if has_changed {
+                returned.push(endpoint);
+            } else {
+                others.push(endpoint.ewma.get());
+            }
+        }
+        if !returned.is_empty() {
+            let now = Instant::now().into_std();
+            let fresh = Ewma::new(&others, now).ignoring_before(now);
+            returned
+                .iter()
+                .for_each(|endpoint| endpoint.ewma.set(fresh));
         }
         self.youngest_since.set(since.max().flatten());
     }
@@ -211,7 +227,7 @@ impl Upstream {
     pub(crate) fn record_response(&self, endpoint: usize, status: u16, sent: Instant) {
         self.endpoints[endpoint].backoff.record(true);
         self.record_outcome(endpoint, AttemptOutcome::Status(status));
-        if self.tracks_latency() && self.endpoints[endpoint].last_stalled.get() < Some(sent) {
+        if self.tracks_latency() {
             let now = Instant::now();
             let cell = &self.endpoints[endpoint].ewma;
             let mut ewma = cell.get();
@@ -231,23 +247,11 @@ impl Upstream {
         elapsed: impl FnOnce() -> Duration,
     ) {
         self.record_outcome(endpoint, seen);
-        if !self.tracks_latency() {
-            return;
-        }
-        let (target, now, elapsed) = (&self.endpoints[endpoint], Instant::now(), elapsed());
-        if (self.reach(endpoint)).is_some_and(|reach| reach != Reach::Accepting) {
-            target.last_stalled.set(Some(now));
-        }
-        // The estimate would keep a machine out of use for a minute after it has returned. Its outage
-        // includes the connects that it refuses until its application has started.
-        let mut ewma = target.ewma.get();
-        let is_outage = target.last_stalled.get().is_some_and(|stalled| {
-            let is_starting = ewma.updated_at() <= stalled.into_std();
-            now - stalled <= elapsed || (is_starting && target.backoff.is_active(now))
-        });
-        if !is_outage {
-            ewma.fail(elapsed, now.into_std());
-            target.ewma.set(ewma);
+        if self.tracks_latency() {
+            let cell = &self.endpoints[endpoint].ewma;
+            let mut ewma = cell.get();
+            ewma.fail(elapsed(), Instant::now().into_std());
+            cell.set(ewma);
         }
     }
 }

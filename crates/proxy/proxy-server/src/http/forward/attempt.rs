@@ -10,7 +10,7 @@ use std::pin::pin;
 use tokio::time::Instant;
 
 use self::http2_request::is_oversized;
-use self::open::{Opened, open};
+use self::open::open;
 use self::transport::{Delivery, over_http1, over_http2, over_tcp};
 use super::blame;
 use super::exchange::Exchange;
@@ -18,7 +18,9 @@ use super::outcome::{AttemptResult, ExchangeEnd, Outcome};
 use super::request::UpstreamRequest;
 use super::retry_policy::AttemptFailure;
 use super::retry_state::RetryState;
+use super::silence::SilentWait;
 use super::span::TracedAttempt;
+use super::suspended::{Opened, Suspended};
 use super::upload::Upload;
 use crate::cluster::ConnectError;
 use crate::http::reply::ReplyReason;
@@ -47,7 +49,13 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
         Some(Ok(pooled))
     } else {
         let opening = pin!(open(request, client.timer, endpoint, retries, is_oversized));
-        unless_disconnected(client.writer, &mut upload.body, opening).await
+        let wait = SilentWait {
+            request,
+            retries,
+            endpoint,
+            started: record.started,
+        };
+        unless_disconnected(client.writer, &mut upload.body, wait.connection(opening)).await
     };
     let opened = match opened {
         Some(Ok(opened)) => opened,
@@ -86,26 +94,88 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
         span: span.as_deref(),
         started,
         has_received_continue: false,
+        is_resumed: false,
     };
     let (end, delivery) = match opened {
         Opened::Http1(connection) => over_http1(exchange, upload, connection).await,
-        Opened::Http2(slot) => over_http2(exchange, upload, slot).await,
+        Opened::Http2(slot) => over_http2(exchange, upload, slot, None).await,
         Opened::Tcp(connection) => Box::pin(over_tcp(exchange, upload, connection)).await,
     };
-    let mut result = classify(request, end, delivery, record);
-    instance::note_result(upstream, endpoint, &mut result, retries);
+    let result = conclude(exchange, end, delivery, is_oversized);
     TracedAttempt::finish(span, &result, record);
+    result
+}
+
+/// Like [`attempt`], but continues the suspended attempt if there is one.
+pub(super) async fn resume_or_attempt<W: ResponseWriter, B: RequestBody>(
+    request: &UpstreamRequest<'_>,
+    client: &mut Client<'_, W>,
+    upload: &mut Upload<'_, B>,
+    endpoint: usize,
+    retries: &mut RetryState<'_>,
+    record: &mut RequestRecord<'_>,
+) -> AttemptResult {
+    let Some(suspended) = retries.suspended.take() else {
+        return attempt(request, client, upload, endpoint, retries, record).await;
+    };
+    let Suspended {
+        stream,
+        opened,
+        started,
+    } = *suspended;
+    let _in_use = request.upstream.endpoints[endpoint].enter();
+    request.context.upload.progress.restart(started);
+    retries.note_connected();
+    let exchange = &mut Exchange {
+        request,
+        client,
+        endpoint,
+        retries,
+        record,
+        span: None,
+        started,
+        has_received_continue: false,
+        is_resumed: true,
+    };
+    let (end, delivery) = match opened {
+        Opened::Http1(connection) | Opened::Tcp(connection) => {
+            over_http1(exchange, upload, connection).await
+        }
+        Opened::Http2(slot) => over_http2(exchange, upload, slot, stream).await,
+    };
+    // The request had arrived, so the connection was not stale.
+    let delivery = Delivery {
+        is_unsent: false,
+        is_reused: false,
+        ..delivery
+    };
+    conclude(exchange, end, delivery, false)
+}
+
+/// Classifies the end of an exchange, and counts a failure against its endpoint.
+#[inline(always)]
+fn conclude<W>(
+    exchange: &mut Exchange<'_, '_, '_, '_, W>,
+    end: ExchangeEnd,
+    delivery: Delivery,
+    is_oversized: bool,
+) -> AttemptResult {
+    let (request, endpoint, started) = (exchange.request, exchange.endpoint, exchange.started);
+    let mut result = classify(request, end, delivery, exchange.record);
+    instance::note_result(request.upstream, endpoint, &mut result, exchange.retries);
     if matches!(result, AttemptResult::Finished(Outcome::Relayed)) {
         return result;
     }
-    if !retries.is_reported_slow()
+    if !exchange.retries.is_reported_slow()
         && let Some(failure) = blame::endpoint_failure(request, &result, started, is_oversized)
     {
-        let ended = record.ended.unwrap_or(started);
-        upstream.record_failure(endpoint, failure, || ended - started);
+        let ended = exchange.record.ended.unwrap_or(started);
+        request
+            .upstream
+            .record_failure(endpoint, failure, || ended - started);
     }
     // The wait for a retry starts now, however long the client has been silent.
-    state.progress.mark();
+    request.context.upload.progress.mark();
     result
 }
 
@@ -180,8 +250,11 @@ fn classify(
         ExchangeEnd::Retry => AttemptResult::Retry,
         ExchangeEnd::Silent => {
             request.upstream.counters().resets_sent.increment();
+            let silent = record.endpoint.as_ref();
+            record.repeat = silent.map(|it| format!("{} fell silent", it.label).into());
             AttemptResult::Failed(AttemptFailure::Silent, ReplyReason::UpstreamSilent)
         }
+        ExchangeEnd::Unresponsive => AttemptResult::NeedsRace,
         ExchangeEnd::Upgraded | ExchangeEnd::UpgradeDeclined => {
             AttemptResult::Aborted(ReplyReason::UpgradeDeclined)
         }

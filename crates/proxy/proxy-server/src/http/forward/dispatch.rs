@@ -7,7 +7,7 @@ use proxy_balance::PickContext;
 use tokio::time::sleep;
 
 use super::attempt::{attempt, wait_timeout_reason};
-use super::hedge::{self, Choice};
+use super::hedge::{Choice, race};
 use super::outcome::{AttemptResult, Outcome};
 use super::request::{InstanceTarget, UpstreamRequest};
 use super::retry_policy::AttemptFailure::{NotSent, Refused, Silent};
@@ -115,15 +115,15 @@ async fn try_endpoints<W: ResponseWriter, B: RequestBody>(
         };
         record.endpoint = Some(upstream.endpoints[choice.endpoint].clone());
         record.attempts += 1;
-        let result = if retries.allows_hedging() && can_hedge(request, choice.endpoint) {
-            // Boxed, so that it does not enlarge the future of every other request.
-            Box::pin(hedge::race(
-                request, client, upload, choice, retries, record,
-            ))
-            .await
+        let mut result = if retries.allows_hedging() && request.can_hedge(choice.endpoint) {
+            AttemptResult::NeedsRace
         } else {
             attempt(request, client, upload, choice.endpoint, retries, record).await
         };
+        if matches!(result, AttemptResult::NeedsRace) {
+            // Boxed, so that it does not enlarge the future of every other request.
+            result = Box::pin(race(request, client, upload, choice, retries, record)).await;
+        }
         match result {
             AttemptResult::Stale(_, ReplyReason::UpstreamRefused) => goaways += 1,
             AttemptResult::Stale(..) => stale_connections += 1,
@@ -139,7 +139,7 @@ async fn try_endpoints<W: ResponseWriter, B: RequestBody>(
                 return Ok(outcome);
             }
             AttemptResult::Aborted(reason) => return Ok(reason.into()),
-            AttemptResult::Retry => false,
+            AttemptResult::Retry | AttemptResult::NeedsRace => false,
             AttemptResult::Stale(failure, _)
                 if stale_connections <= STALE_CONNECTIONS_MAX
                     && goaways <= GOAWAYS_MAX
@@ -199,17 +199,6 @@ fn pick(request: &UpstreamRequest<'_>, retries: &RetryState<'_>, group: usize) -
         .filter(|pinned| pick.key.is_none() && !pick.avoid.contains(pinned))
         .or_else(|| upstream.pick(&mut context.worker().rng(), group, pick))?;
     Some(Choice { group, endpoint })
-}
-
-/// Whether the request can be in flight at two endpoints at once.
-fn can_hedge(request: &UpstreamRequest<'_>, endpoint: usize) -> bool {
-    // Another endpoint would not know a client that authenticates its connection, and its quick
-    // 401 would win the race.
-    let session = &request.context.connection.session;
-    let owner = session.owner_at(&request.upstream.endpoints[endpoint]);
-    let is_pinned =
-        request.authenticates_connection || owner.is_some() || request.instance_name.is_some();
-    !is_pinned && request.upgrade.is_none() && !request.expects_continue
 }
 
 /// Waits before a retry. Fails if the client disconnects or the deadline passes first.

@@ -63,6 +63,8 @@ pub(super) struct Exchange<'e, 'c, 'r, 'l, W> {
     pub(super) span: Option<&'e TracedAttempt<'e>>,
     pub(super) started: Instant,
     pub(super) has_received_continue: bool,
+    /// It continues a suspended attempt, which has sent the request.
+    pub(super) is_resumed: bool,
 }
 
 impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
@@ -184,21 +186,17 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         loop {
             let read = {
                 let mut reading = pin!(reader.read_head(&request.head.method, response));
-                // The worker's monitor wakes the task while the connection is silent.
                 let reading = pin!(poll_fn(|cx| {
                     if let Poll::Ready(read) = reading.as_mut().poll(cx) {
                         return Poll::Ready(read.map_err(|error| no_response(error, deadlines)));
                     }
-                    let Some(silence) = contact.silence() else {
-                        return Poll::Pending;
-                    };
                     let wait = SilentWait {
                         request,
                         retries: self.retries,
                         endpoint: self.endpoint,
                         started,
                     };
-                    wait.end(silence)
+                    wait.end(contact)
                         .map_or(Poll::Pending, |end| Poll::Ready(Err(end)))
                 }));
                 let work = pin!(uploading.alongside(reading, |cx| writer.poll_disconnect(cx)));

@@ -1,4 +1,5 @@
-//! Hedging: a second attempt beside a slow one (Envoy's `hedge_on_per_try_timeout`).
+//! Hedging: a second attempt beside a slow one (Envoy's `hedge_on_per_try_timeout`), or beside one whose
+//! endpoint's probe has timed out.
 //!
 //! Each attempt has its own upload state, and they share the body. The first acceptable
 //! response wins, and the other attempt is cancelled. Interim responses are not relayed.
@@ -13,7 +14,7 @@ use std::task::{Context, Poll};
 use proxy_balance::PickContext;
 use tokio::time::{Instant, sleep_until};
 
-use super::attempt::attempt;
+use super::attempt::resume_or_attempt;
 use super::outcome::{AttemptResult, Outcome};
 use super::race::{Contender, Race};
 use super::replay::{BufferedBody, ReplayBody};
@@ -21,7 +22,7 @@ use super::request::UpstreamRequest;
 use super::retry_policy::AttemptFailure;
 use super::retry_state::RetryState;
 use super::upload::{Upload, UploadError};
-use crate::cluster::AttemptOutcome;
+use crate::cluster::{AttemptOutcome, REDELIVERIES_MAX};
 use crate::http::reply::ReplyReason;
 use crate::http::request::client::Client;
 use crate::http::request::context::RequestContext;
@@ -50,8 +51,8 @@ struct Finished<'r> {
 /// The attempts in flight, by slot.
 type Attempts<F> = [Option<Pin<Box<F>>>; 2];
 
-/// Like [`attempt`], but whenever the only attempt in flight exceeds the per-try timeout, another
-/// one starts at a different endpoint of the group.
+/// Makes an attempt. Whenever the only one in flight exceeds the per-try timeout, another one starts at a
+/// different endpoint of the group. A suspended attempt instead gets one other beside it, at once.
 pub(super) async fn race<W: ResponseWriter, B: RequestBody>(
     request: &UpstreamRequest<'_>,
     client: &mut Client<'_, W>,
@@ -66,7 +67,8 @@ pub(super) async fn race<W: ResponseWriter, B: RequestBody>(
         Ok(None) => {
             // The wait for a connection starts only now.
             context.upload.progress.mark();
-            return attempt(request, client, upload, choice.endpoint, retries, record).await;
+            return resume_or_attempt(request, client, upload, choice.endpoint, retries, record)
+                .await;
         }
         Err(result) => return result,
     };
@@ -77,23 +79,37 @@ pub(super) async fn race<W: ResponseWriter, B: RequestBody>(
         body,
         race: Rc::default(),
     };
+    decide(&hedge, choice, retries, record).await
+}
+
+/// Starts attempts until one decides the race.
+async fn decide<W: ResponseWriter, B: RequestBody>(
+    hedge: &Hedge<'_, '_, W, B>,
+    choice: Choice,
+    retries: &mut RetryState<'_>,
+    record: &mut RequestRecord<'_>,
+) -> AttemptResult {
+    let context = hedge.request.context;
+    let mut needs_copy = retries.suspended.is_some();
+    let mut may_hedge = !needs_copy;
     let forked = retries.fork(&hedge.race, 0);
     let first = hedge.start(0, choice.endpoint, record.attempts, forked);
     let mut attempts: Attempts<_> = [Some(Box::pin(first)), None];
-    let mut may_hedge = true;
     let mut not_before = context.started;
     loop {
-        let only_slot = attempts
-            .iter()
-            .position(Option::is_none)
-            .map(|free| 1 - free);
+        let free_slot = attempts.iter().position(Option::is_none);
+        let only_slot = free_slot.map(|free| 1 - free);
         let only_slot = only_slot.filter(|_| may_hedge && retries.has_retries_left());
         let (slot, mut finished) = tokio::select! {
             biased;
             finished = hedge.next_finished(&mut attempts) => finished,
-            slow = hedge.wait_until_slow(only_slot, not_before) => {
-                let second = hedge.claim_second(slow, choice.group, retries);
-                may_hedge = second.is_some();
+            slow = hedge.wait_for_second(needs_copy, only_slot, not_before) => {
+                let second = if std::mem::take(&mut needs_copy) {
+                    hedge.claim_copy(choice, retries, record)
+                } else {
+                    hedge.claim_second(slow, choice.group, retries)
+                };
+                may_hedge &= second.is_some();
                 if let Some((endpoint, forked)) = second {
                     record.attempts += 1;
                     let second = hedge.start(1 - slow, endpoint, record.attempts, forked);
@@ -119,6 +135,8 @@ pub(super) async fn race<W: ResponseWriter, B: RequestBody>(
         let is_overflow = finished.result.is_overflow();
         if has_other && (is_overflow || finished.result.is_retriable()) {
             may_hedge &= !is_overflow;
+            // A copy that no endpoint has received does not count.
+            needs_copy = slot == 1 && retries.was_suspended && finished.result.is_unsent();
             not_before = Instant::now() + finished.retries.delay(context);
             continue;
         }
@@ -169,9 +187,17 @@ struct Hedge<'h, 'c, W, B> {
 }
 
 impl<W: ResponseWriter, B: RequestBody> Hedge<'_, '_, W, B> {
-    /// Returns `slot` when its per-try timeout has expired, but not before `not_before`. Never
-    /// completes without a slot.
-    async fn wait_until_slow(&self, slot: Option<usize>, not_before: Instant) -> usize {
+    /// Returns the slot that needs a second attempt beside it: the first one if it `needs_copy`, or else
+    /// `slot` when its per-try timeout has expired, but not before `not_before`.
+    async fn wait_for_second(
+        &self,
+        needs_copy: bool,
+        slot: Option<usize>,
+        not_before: Instant,
+    ) -> usize {
+        if needs_copy {
+            return 0;
+        }
         while let Some(slot) = slot
             && let Some(since) = self.race.slots[slot].get().since
             && let Some(expiry) = self.request.context.deadlines.per_try_expiry(since)
@@ -239,6 +265,31 @@ impl<W: ResponseWriter, B: RequestBody> Hedge<'_, '_, W, B> {
         Some((endpoint, forked))
     }
 
+    /// The same for the copy of a request whose attempt at `first` was suspended. `None` if the race is
+    /// decided, or no other endpoint is healthy.
+    fn claim_copy<'r>(
+        &self,
+        first: Choice,
+        retries: &mut RetryState<'r>,
+        record: &mut RequestRecord<'_>,
+    ) -> Option<(usize, RetryState<'r>)> {
+        let (context, upstream) = (self.request.context, self.request.upstream);
+        retries.avoid(first.endpoint);
+        if self.race.winner.get().is_some() || retries.failed.len() > REDELIVERIES_MAX {
+            return None;
+        }
+        let pick = PickContext {
+            key: self.request.affinity.key,
+            avoid: &retries.failed,
+        };
+        let endpoint = upstream.pick_healthy(&mut context.worker().rng(), first.group, pick)?;
+        retries.avoid(endpoint);
+        upstream.counters().retries.increment();
+        let label = &upstream.endpoints[first.endpoint].label;
+        record.repeat = Some(format!("the probe of {label} timed out").into());
+        Some((endpoint, retries.fork(&self.race, 1)))
+    }
+
     /// Enters the request's attempt number `number` into `slot`, and returns its future.
     fn start<'r>(
         &self,
@@ -281,7 +332,7 @@ impl<W: ResponseWriter, B: RequestBody> Hedge<'_, '_, W, B> {
         let mut record = RequestRecord::new(parent.started);
         record.attempts = number;
         record.endpoint = Some(request.upstream.endpoints[endpoint].clone());
-        let result = attempt(
+        let result = resume_or_attempt(
             &request,
             &mut client,
             &mut upload,

@@ -46,12 +46,19 @@ pub(super) enum AttemptResult {
     Stale(AttemptFailure, ReplyReason),
     /// Its response was discarded in favour of a retry, which has already been claimed.
     Retry,
+    /// It is to start in a race, or to continue in one if it is suspended.
+    NeedsRace,
 }
 
 impl AttemptResult {
     /// Whether a limit of the cluster kept the attempt from starting.
     pub(super) fn is_overflow(&self) -> bool {
         matches!(self, Self::Aborted(ReplyReason::Overflow))
+    }
+
+    /// Whether it failed before anything was sent.
+    pub(super) fn is_unsent(&self) -> bool {
+        matches!(self, Self::Failed(AttemptFailure::NotSent, _))
     }
 
     /// Whether another attempt may still succeed.
@@ -71,6 +78,8 @@ pub(super) enum ExchangeEnd {
     NoResponse(ResponseError),
     /// The endpoint fell silent before the response head, and the request goes to another.
     Silent,
+    /// The endpoint's probe timed out before the response head, and the wait continues in a race.
+    Unresponsive,
     /// A timeout expired before the response head.
     TimedOut(Timeout),
     /// The response was discarded in favour of a retry.

@@ -198,6 +198,17 @@ impl<'a> UpstreamRequest<'a> {
             trace,
         }
     }
+
+    /// Whether the request can be in flight at `endpoint` and another one at once.
+    pub(super) fn can_hedge(&self, endpoint: usize) -> bool {
+        // Another endpoint would not know a client that authenticates its connection, and its quick
+        // 401 would win the race.
+        let session = &self.context.connection.session;
+        let owner = session.owner_at(&self.upstream.endpoints[endpoint]);
+        let is_pinned =
+            self.authenticates_connection || owner.is_some() || self.instance_name.is_some();
+        !is_pinned && self.upgrade.is_none() && !self.expects_continue
+    }
 }
 
 /// The hash key of a request to `cluster`, if that cluster balances by hash.

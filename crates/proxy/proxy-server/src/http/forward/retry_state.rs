@@ -15,6 +15,7 @@ use super::retry_policy::{
     AttemptFailure, RetrySafety, back_off, classify_response, is_idempotent, retry_after,
     should_retry,
 };
+use super::suspended::Suspended;
 use crate::cluster::{InstanceWait, Pause, Permit, REDELIVERIES_MAX, Undelivered, Upstream};
 use crate::http::request::context::RequestContext;
 use crate::http::request::hops;
@@ -55,6 +56,10 @@ pub(super) struct RetryState<'a> {
     pub(super) request_permit: Option<Permit>,
     /// The race that the attempt is in, and its slot there.
     race: Option<(Rc<Race>, usize)>,
+    /// The attempt that the next one continues.
+    pub(super) suspended: Option<Box<Suspended>>,
+    /// An attempt has been suspended, which happens once.
+    pub(super) was_suspended: bool,
 }
 
 impl<'a> RetryState<'a> {
@@ -78,6 +83,8 @@ impl<'a> RetryState<'a> {
             retry_permit: None,
             request_permit: None,
             race: None,
+            suspended: None,
+            was_suspended: false,
         }
     }
 
@@ -93,6 +100,7 @@ impl<'a> RetryState<'a> {
             retry_permit: None,
             request_permit: self.request_permit.take(),
             race: None,
+            suspended: None,
             ..*self
         }
     }
@@ -118,6 +126,23 @@ impl<'a> RetryState<'a> {
         is_repeatable && upload.is_replayable.get()
     }
 
+    /// Whether the request would go to another endpoint if it gave up its wait for a connection.
+    pub(super) fn may_leave_unsent(&self, upload: &UploadState) -> bool {
+        self.has_retries_left() && self.asks_for_retry(AttemptFailure::NotSent, upload)
+    }
+
+    /// Whether the attempt may move into a race. Like leaving a silent endpoint, that needs neither a
+    /// retry nor the budget.
+    pub(super) fn may_suspend(&self) -> bool {
+        self.policy.times > 0 && !self.was_suspended && self.race.is_none()
+    }
+
+    #[cold]
+    pub(super) fn suspend(&mut self, attempt: Suspended) {
+        self.suspended = Some(Box::new(attempt));
+        self.was_suspended = true;
+    }
+
     /// Whether the policy allows a second attempt beside the next one.
     pub(super) fn allows_hedging(&self) -> bool {
         self.policy.hedge
@@ -126,7 +151,7 @@ impl<'a> RetryState<'a> {
             && (self.is_idempotent || self.policy.non_idempotent)
     }
 
-    /// The state for the attempt in `slot` of a race. The retry permit moves to it.
+    /// The state for the attempt in `slot` of a race. The retry permit and a suspended attempt move to it.
     pub(super) fn fork(&mut self, race: &Rc<Race>, slot: usize) -> Self {
         Self {
             denied: None,
@@ -135,6 +160,7 @@ impl<'a> RetryState<'a> {
             retry_permit: self.retry_permit.take(),
             request_permit: None,
             race: Some((race.clone(), slot)),
+            suspended: self.suspended.take(),
             ..*self
         }
     }
@@ -267,8 +293,8 @@ impl<'a> RetryState<'a> {
         }
         self.retry_after = None;
         self.release_retry_permit();
-        // A request that no endpoint has received adds no load by going to another.
-        if failure != AttemptFailure::NotSent || !self.has_other_endpoint() {
+        // A request that no endpoint has received adds no load by being sent.
+        if failure != AttemptFailure::NotSent {
             self.retry_permit = upstream.shared.retry_permit(&upstream.cluster.limits);
             if self.retry_permit.is_none() {
                 counters.retry_overflows.increment();

@@ -97,7 +97,7 @@ impl<'a> TracedAttempt<'a> {
                 }
                 record.flag.map_or(End::Responded, interruption)
             }
-            AttemptResult::Finished(_) => End::Cancelled,
+            AttemptResult::Finished(_) | AttemptResult::NeedsRace => End::Cancelled,
             AttemptResult::Retry => End::Responded,
             AttemptResult::Aborted(reason)
             | AttemptResult::Failed(_, reason)

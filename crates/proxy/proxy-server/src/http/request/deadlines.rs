@@ -146,7 +146,7 @@ impl<'a> Deadlines<'a> {
     pub(super) fn for_hedged_attempt<'b>(&'b self, upload: &'b UploadState) -> Deadlines<'b> {
         Deadlines {
             upload,
-            per_try_timeout: None,
+            per_try_timeout: self.per_try_timeout.filter(|_| !self.hedges),
             ..self.clone()
         }
     }

@@ -64,6 +64,8 @@ pub(crate) struct RequestRecord<'a> {
     pub(crate) upstream: Option<Rc<Upstream>>,
     pub(crate) endpoint: Option<Rc<Endpoint>>,
     pub(crate) attempts: u32,
+    /// Why it was sent again, although an endpoint that may have received it had not responded.
+    pub(crate) repeat: Option<Box<str>>,
     pub(crate) request_id: String,
     /// What the configured filters recorded, if there are any.
     pub(crate) filters: Option<Rc<RefCell<FilterLog>>>,
@@ -97,6 +99,7 @@ impl RequestRecord<'_> {
             upstream: None,
             endpoint: None,
             attempts: 0,
+            repeat: None,
             request_id: String::new(),
             filters: None,
             span: None,
@@ -174,6 +177,7 @@ impl RequestRecord<'_> {
         self.is_truncated = attempt.is_truncated;
         self.endpoint = attempt.endpoint;
         self.response = attempt.response;
+        self.repeat = self.repeat.take().or(attempt.repeat);
         self.fail_with(attempt.flag, attempt.details);
     }
 

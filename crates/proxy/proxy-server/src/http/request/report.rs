@@ -21,7 +21,7 @@ use crate::stats::flows::{FlowCounters, FlowParts, TrackedRequest};
 use crate::stats::outcome::{OutcomeClass, RequestEnd};
 use crate::stats::signal::Signal;
 
-/// Counts the request, and keeps its description if it failed.
+/// Counts the request, and keeps its description if it failed or was repeated.
 #[inline]
 pub(crate) fn report(
     record: &RequestRecord<'_>,
@@ -47,6 +47,13 @@ pub(crate) fn report(
         worker.failures.add(class, ended, || Failure {
             duration_micros: duration.as_micros() as u64,
             flow: flow.key(),
+            ..describe(record, connection, head)
+        });
+    } else if let Some(reason) = &record.repeat {
+        worker.failures.add_repeat(ended, || Failure {
+            duration_micros: duration.as_micros() as u64,
+            flow: flow.key(),
+            details: format!("sent again, because {reason}"),
             ..describe(record, connection, head)
         });
     }

@@ -41,6 +41,16 @@ impl Http2ResponseReader {
         Ok((Self { stream, limits }, body))
     }
 
+    /// Another writer for a request that has been sent completely.
+    pub(crate) fn ended_writer<'a>(&self, body_bytes: &'a mut u64) -> Http2BodyWriter<'a> {
+        Http2BodyWriter::new(
+            self.stream.clone().into(),
+            true,
+            body_bytes,
+            MessageKind::Request,
+        )
+    }
+
     /// The size is counted as in HTTP/1.1, so that the limit means the same for both.
     fn is_too_large(&self, headers: &HeaderList) -> bool {
         headers.exceeds(self.limits.fields, self.limits.bytes, ": \r\n".len())

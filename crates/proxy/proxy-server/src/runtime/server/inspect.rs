@@ -112,6 +112,17 @@ impl ProxyServer {
             .dial_address(endpoint)
     }
 
+    /// Whether `cluster` (`namespace/name`) has requests in flight on this node.
+    pub fn has_active_requests(&self, cluster: &str) -> bool {
+        let shared = self.shared(cluster);
+        shared.is_some_and(|shared| {
+            shared
+                .workers
+                .iter()
+                .any(|it| it.requests_active.read() > 0)
+        })
+    }
+
     /// Which addresses this node can reach.
     pub fn reachability(&self) -> &Reachability {
         self.local_dialer.reachability()

@@ -178,23 +178,30 @@ async fn peak_ewma_uses_an_endpoint_as_soon_as_its_outage_ends() {
     let upstream = upstream(&cluster, None);
     let second = Duration::from_secs(1);
     let fail = |took| upstream.record_failure(1, AttemptOutcome::LocalFailure, || took);
+    upstream.record_response(0, 200, Instant::now());
+    upstream.record_response(1, 200, Instant::now());
     let (_busy, target) = (upstream.endpoints[0].enter(), &upstream.endpoints[1]);
 
     // The machine has rebooted, and resets a connection from before.
-    target.last_stalled.set(Some(Instant::now()));
+    target.note_stall();
     tokio::time::advance(second).await;
     fail(9 * second);
-    // It refuses connections until its application has started.
-    target.backoff.record(false);
-    fail(Duration::ZERO);
-    target.backoff.record(true);
     assert_eq!(counts(&upstream), [0, 1000]);
 
-    upstream.record_response(1, 200, Instant::now());
-    target.backoff.record(false);
-    fail(Duration::ZERO);
-    target.backoff.record(true);
-    assert_eq!(counts(&upstream), [1000, 0], "a later refusal counts");
+    // It refuses connections until its application has started.
+    (0..20).for_each(|_| fail(Duration::ZERO));
+    assert_eq!(counts(&upstream), [1000, 0]);
+    tokio::time::advance(second).await;
+    assert_eq!(counts(&upstream), [0, 1000]);
+
+    // Its application pauses and turns unhealthy. One late response precedes its return.
+    let sent = Instant::now();
+    set_health(&upstream, &unhealthy(&cluster, 1));
+    tokio::time::advance(40 * second).await;
+    upstream.record_response(1, 200, sent);
+    set_health(&upstream, &HealthView::default());
+    upstream.record_response(1, 200, sent);
+    assert_eq!(counts(&upstream), [0, 1000]);
 }
 
 #[test]

@@ -4,22 +4,14 @@
 use proxy_config::compiled::UpstreamHttp;
 
 use crate::cluster::{
-    ConnectDeadline, ConnectError, Connection, ConnectionScope, Negotiated, Reuse, StreamSlot,
-    acquire_stream, connect,
+    ConnectDeadline, ConnectError, ConnectionScope, Negotiated, Reuse, StreamSlot, acquire_stream,
+    connect,
 };
 use crate::http::forward::request::UpstreamRequest;
 use crate::http::forward::retry_state::RetryState;
+use crate::http::forward::suspended::Opened;
 use crate::net::timer::Timer;
 use crate::protocol::message::Upgrade;
-
-/// The transport of an attempt.
-#[derive(Debug)]
-pub(super) enum Opened {
-    Http1(Box<Connection>),
-    Http2(StreamSlot),
-    /// For CONNECT to a Cluster.
-    Tcp(Box<Connection>),
-}
 
 /// A pooled connection or stream, for a request that puts no conditions on it. Most find one, and so
 /// need not wait in [`open`].

@@ -9,11 +9,13 @@ use crate::cluster::{Connection, StreamSlot};
 use crate::http::forward::exchange::Exchange;
 use crate::http::forward::outcome::ExchangeEnd;
 use crate::http::forward::reuse::UpstreamReuse;
+use crate::http::forward::suspended::{Opened, Suspended};
 use crate::http::forward::tunnel::tunnel;
 use crate::http::forward::upload::Upload;
 use crate::http::request::deadlines::within;
 use crate::protocol::http1::io::{Http1BodyWriter, Http1ResponseReader};
 use crate::protocol::http1::restore_case;
+use crate::protocol::http2::Http2ResponseReader;
 use crate::protocol::io::{RequestBody, ResponseError, ResponseWriter};
 use crate::protocol::message::{Framing, Upgrade};
 
@@ -39,17 +41,19 @@ pub(super) async fn over_http1<W: ResponseWriter, B: RequestBody>(
     let endpoint = &upstream.endpoints[exchange.endpoint];
     let options = &upstream.cluster.http_options;
     let written_before = connection.writer.written();
-    let pending = &mut connection.writer.pending;
-    let trace = exchange.span.map(|span| &span.trace);
-    request.outgoing_head(endpoint, trace).write_http1(pending);
-    if options.preserve_header_case {
-        restore_case(pending, &request.head.raw);
+    if !exchange.is_resumed {
+        let pending = &mut connection.writer.pending;
+        let trace = exchange.span.map(|span| &span.trace);
+        request.outgoing_head(endpoint, trace).write_http1(pending);
+        if options.preserve_header_case {
+            restore_case(pending, &request.head.raw);
+        }
     }
     let reader = &mut connection.reader;
     let mut reader = Http1ResponseReader { reader, options };
     let mut writer = Http1BodyWriter::new(&mut connection.writer, context.framing);
     // A new connection may hold a response already, which would end the exchange before the write.
-    if connection.reused {
+    if connection.reused && !exchange.is_resumed {
         writer.allow_hand_over();
     }
     let mut end = {
@@ -80,6 +84,8 @@ pub(super) async fn over_http1<W: ResponseWriter, B: RequestBody>(
             connection.owner = context.connection.session.owner_at(endpoint);
         }
         upstream.release(endpoint, connection, ended);
+    } else if matches!(end, ExchangeEnd::Unresponsive) {
+        suspend(exchange, Opened::Http1(connection), None);
     } else {
         drop(connection);
         upstream.wake_one();
@@ -87,10 +93,12 @@ pub(super) async fn over_http1<W: ResponseWriter, B: RequestBody>(
     (end, delivery)
 }
 
+/// `sent` is the stream of a suspended attempt.
 pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
     exchange: &mut Exchange<'_, '_, '_, '_, W>,
     upload: &mut Upload<'_, B>,
     slot: StreamSlot,
+    sent: Option<Http2ResponseReader>,
 ) -> (ExchangeEnd, Delivery) {
     let request = exchange.request;
     let is_upgrade = request.upgrade.is_some();
@@ -111,14 +119,20 @@ pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
         }
     }
     let (trace, mut body_bytes) = (exchange.span.map(|span| &span.trace), 0);
-    let sent = send_head(
-        slot.opener(),
-        request,
-        exchange.endpoint,
-        trace,
-        exchange.retries.is_suspect,
-        &mut body_bytes,
-    );
+    let sent = if let Some(reader) = sent {
+        let writer = reader.ended_writer(&mut body_bytes);
+        Ok((reader, writer))
+    } else {
+        let (endpoint, is_suspect) = (exchange.endpoint, exchange.retries.is_suspect);
+        send_head(
+            slot.opener(),
+            request,
+            endpoint,
+            trace,
+            is_suspect,
+            &mut body_bytes,
+        )
+    };
     let (mut reader, mut writer) = match sent {
         Ok(stream) => stream,
         Err(error) => return (ExchangeEnd::NoResponse(error), delivery),
@@ -145,8 +159,24 @@ pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
     }
     if matches!(end, ExchangeEnd::Upgraded) {
         end = Box::pin(tunnel(exchange, &mut upload.body, &mut reader, &mut writer)).await;
+    } else if matches!(end, ExchangeEnd::Unresponsive) {
+        suspend(exchange, Opened::Http2(slot), Some(reader));
     }
     (end, delivery)
+}
+
+#[cold]
+fn suspend<W>(
+    exchange: &mut Exchange<'_, '_, '_, '_, W>,
+    opened: Opened,
+    stream: Option<Http2ResponseReader>,
+) {
+    let started = exchange.started;
+    exchange.retries.suspend(Suspended {
+        stream,
+        opened,
+        started,
+    });
 }
 
 /// Serves a CONNECT: the endpoint gets the client's bytes without any HTTP.
