@@ -54,6 +54,15 @@ pub(crate) struct NodeIdentity {
     pub(crate) feed: Option<watch::Sender<FeedStatus>>,
 }
 
+/// What a server's authority uses besides the store.
+#[derive(Clone, Copy)]
+pub(crate) struct AuthorityHandles<'a> {
+    pub(crate) info: &'a Arc<NodeInfo>,
+    pub(crate) keys: &'a DataKeys,
+    pub(crate) gossip: &'a Arc<Gossip>,
+    pub(crate) reporters: &'a Reporters,
+}
+
 impl NodeIdentity {
     /// Loads the identity in the data directory; `None` in a mesh without the built-in CA.
     pub(crate) fn load(options: &NodeOptions) -> Result<Option<Self>, RunError> {
@@ -114,14 +123,12 @@ impl NodeIdentity {
     /// Starts the tasks of a server whose store has opened.
     pub(crate) fn start_authority(
         &self,
-        info: &Arc<NodeInfo>,
         server: &StoreServer,
-        keys: &DataKeys,
-        gossip: &Arc<Gossip>,
-        reporters: &Reporters,
+        handles: AuthorityHandles<'_>,
         tasks: &Tasks,
     ) -> Authority {
-        let (options, keys) = (&info.options, keys.clone());
+        let (info, gossip) = (handles.info, handles.gossip);
+        let (options, keys) = (&info.options, handles.keys.clone());
         let records = Records::new(server.clone(), keys.clone(), options.limits.clone());
         if let Some(transition) = self.transition.clone() {
             tasks.spawn("data key transit", transition.switch_transit(keys.clone()));
@@ -129,7 +136,7 @@ impl NodeIdentity {
         let output = self.verifier.attach(records.clone());
         let authority = Authority {
             audit: info.audit.clone(),
-            notices: Arc::new(reporters.clone()),
+            notices: Arc::new(handles.reporters.clone()),
             server: server.clone(),
             records: records.clone(),
             keys: keys.clone(),

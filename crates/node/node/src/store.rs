@@ -22,7 +22,7 @@ use store_server::StoreServer;
 
 use crate::data_dir::RejoinCause;
 use crate::error::RunError;
-use crate::identity::NodeIdentity;
+use crate::identity::{AuthorityHandles, NodeIdentity};
 use crate::node::{Exit, Node};
 use crate::tasks;
 
@@ -140,6 +140,15 @@ fn store_config(node: &Node) -> StoreConfig {
     config
 }
 
+fn authority_handles(node: &Node) -> AuthorityHandles<'_> {
+    AuthorityHandles {
+        info: &node.info,
+        keys: &node.data_plane.data_keys,
+        gossip: &node.gossip,
+        reporters: &node.reporters,
+    }
+}
+
 async fn serve_until_disk_fails(node: &Node, ports: &Ports, store: &Store, shutdown: &Shutdown) {
     let options = &node.info.options;
     envelope::add_to_snapshots(store, node.data_plane.data_keys.clone());
@@ -160,15 +169,7 @@ async fn serve_until_disk_fails(node: &Node, ports: &Ports, store: &Store, shutd
     let polls = liveness.run(store.clone(), node.peer_channels.clone());
     node.tasks.spawn("member liveness", polls);
     let secure = node.identity.as_ref().map(|identity| {
-        let keys = &node.data_plane.data_keys;
-        let authority = identity.start_authority(
-            &node.info,
-            &server,
-            keys,
-            &node.gossip,
-            &node.reporters,
-            &node.tasks,
-        );
+        let authority = identity.start_authority(&server, authority_handles(node), &node.tasks);
         (identity, authority)
     });
     ports.open_to_peers(&server);
