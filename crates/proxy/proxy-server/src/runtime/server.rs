@@ -91,7 +91,6 @@ impl ProxyServer {
     /// Starts the workers. Nothing is served before the first [`ProxyServer::apply`].
     pub fn start(options: ProxyOptions) -> Result<Self, StartError> {
         let count = worker_count(options.workers);
-        let reset_key = ResetKey::new(options.data_dir.as_deref());
         let mut bound = Bound::new(options.services, count, options.data_dir.as_deref());
         bound.reserved = options.reserved;
         let (executor, data_dir) = (options.executor, options.data_dir.clone());
@@ -104,7 +103,7 @@ impl ProxyServer {
             spans: span_exporter.queue(),
             managed_certificates: ManagedCertificates::default(),
             service_certificates: options.service_certificates,
-            files: NodeFiles::new(options.files_roots, data_dir, options.connections),
+            files: NodeFiles::new(options.files_roots, data_dir.clone(), options.connections),
             client_connections: Arc::default(),
             shares: options.node.shares.clone(),
         };
@@ -154,7 +153,7 @@ impl ProxyServer {
             files: handles.files,
             span_exporter,
             filter_errors: watch::Sender::default(),
-            reset_key,
+            reset_key: ResetKey::new(data_dir.as_deref()),
             bound: Mutex::new(bound),
             is_resuming: AtomicBool::new(false),
             is_draining: AtomicBool::new(false),

@@ -189,7 +189,7 @@ impl Expectation {
         method: &str,
         request_url: &RequestUrl<'_>,
     ) -> Option<String> {
-        let found = decision.map_or("no route matches".to_owned(), |decision| {
+        let found = decision.map(|decision| {
             let route = decision.matched.route;
             let action = match decision.handler {
                 Handler::Redirect(redirect) => redirect.describe(method, request_url),
@@ -197,6 +197,7 @@ impl Expectation {
             };
             format!("routes[{}] matches: {action}", route.index)
         });
+        let found = found.as_deref().unwrap_or("no route matches");
         let goes_to = |split: &Split| {
             let name = self.to.as_ref().map(|it| it.reference().resolve(namespace));
             split.targets.iter().any(|target| {
