@@ -133,12 +133,9 @@ async fn serve(listener: TcpListener, body: &'static str, delay: Duration) {
 #[tokio::test(flavor = "local", start_paused = true)]
 async fn peak_ewma_uses_an_application_again_after_its_restart() {
     let addresses = [fresh_address(), fresh_address()];
-    let start = async |address, body, millis| {
-        let listener = TcpListener::bind(address).await.unwrap();
-        tokio::spawn(serve(listener, body, Duration::from_millis(millis)))
-    };
-    let _slower = start(addresses[0], "slower", 50).await;
-    let restarted = start(addresses[1], "old", 0).await;
+    let listen = async |index: usize| TcpListener::bind(addresses[index]).await.unwrap();
+    let _slower = tokio::spawn(serve(listen(0).await, "slower", Duration::from_millis(50)));
+    let restarted = tokio::spawn(serve(listen(1).await, "old", Duration::ZERO));
     let proxy = TestProxy::start(&config("", "balance: peak_ewma", &addresses)).await;
     let mut client = proxy.connect().await;
     let mut gets = async |wanted: &str| {
@@ -155,6 +152,6 @@ async fn peak_ewma_uses_an_application_again_after_its_restart() {
     restarted.abort();
     assert!(!gets("new").await);
     assert!(proxy.metric("cluster_upstream_cx_connect_fail_total", "") > 0.0);
-    let _restarted = start(addresses[1], "new", 0).await;
+    let _restarted = tokio::spawn(serve(listen(1).await, "new", Duration::ZERO));
     assert!(gets("new").await, "the endpoint got no request");
 }
