@@ -119,6 +119,13 @@ fn a_copy_of_a_json_prefix_keeps_its_types() {
     pipe(&mesh, copy, &export).ok();
     assert_eq!(document(&mesh, "prod/"), json!({"debug": false}));
 
+    let (as_text, from_text) = (
+        export.replace("shop/", "text/"),
+        "kv apply -f - --strip-prefix text/ --prefix prod/",
+    );
+    pipe(&mesh, from_text, &as_text).exits(3);
+    pipe(&mesh, &format!("{from_text} --values json"), &as_text).ok();
+
     // A text prefix may contain a JSON prefix, if its copy does.
     let nested = export.replace("shop/", "a/shop/");
     let copy = "kv apply -f - --strip-prefix a/ --prefix b/";

@@ -157,9 +157,9 @@ impl Source {
         let input = blocking(move || Input::read(&paths, &target)).await?;
         if conversion == Conversion::Text {
             check_all_text(&input, &json_prefixes)?;
-            if let Some(source) = &export_prefix {
-                check_copy(store, source, &selection.key, &input, &json_prefixes).await?;
-            }
+        }
+        if let Some(source) = export_prefix.filter(|_| self.values.is_none()) {
+            check_copy(store, &source, &selection.key, &input, &json_prefixes).await?;
         }
         for warning in &input.warnings {
             output.note(&format!("warning: {warning}"));
@@ -223,7 +223,7 @@ fn check_all_text(input: &Input, json_prefixes: &[Bytes]) -> Result<(), CommandE
     )
 }
 
-/// Refuses to copy the JSON values of `source` to text keys, where `false` would become `"false"`.
+/// Refuses to copy values between JSON and text keys, where `4` and `"4"` would change places.
 async fn check_copy(
     store: &Client,
     source: &[u8],
@@ -239,14 +239,14 @@ async fn check_copy(
         }) => return Ok(()),
         described => described?.json_prefixes,
     };
-    let loses_type = |key: &&Bytes| {
+    let changes_type = |key: &&Bytes| {
         let original = [source, &key[prefix.len()..]].concat();
-        holds_json(&source_json, &original) && !holds_json(json_prefixes, key)
+        holds_json(&source_json, &original) != holds_json(json_prefixes, key)
     };
     refuse_keys(
-        input.values.keys().filter(loses_type),
-        "these keys hold JSON below --strip-prefix, but programs would get them as text; declare \
-         `values: json` for them in a KeyPolicy, or pass `--values json` to copy them anyway",
+        input.values.keys().filter(changes_type),
+        "these keys hold JSON below only one of --strip-prefix and --prefix, so their types would \
+         change; declare `values: json` for both in a KeyPolicy, or pass `--values json` to copy them anyway",
     )
 }
 
