@@ -26,3 +26,13 @@ fn properties_file(bytes: &[u8]) {
 fn replays_the_fuzz_corpus() {
     testkit::replay_seeds(TARGETS);
 }
+
+#[cfg(test)]
+proptest::proptest! {
+    #[test]
+    fn any_mix_of_the_syntax_keeps_the_properties(
+        text in r"(a|é|😀|\u{feff}| |\t|=|:|#|!|---|\n|\r|\\|\\u|\\ud83d|\\ude00|00e9){0,16}",
+    ) {
+        properties_file(text.as_bytes());
+    }
+}

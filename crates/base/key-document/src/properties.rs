@@ -41,7 +41,8 @@ pub fn parse_properties(text: &str) -> Result<Vec<Property>, PropertiesError> {
         // Files that were joined have a byte order mark in the middle.
         let first = first.trim_start_matches('\u{feff}');
         let mut part = first.trim_start_matches(BLANKS);
-        if part.starts_with(['#', '!']) {
+        // After a lone backslash, the next line may still be a comment.
+        if part.starts_with(['#', '!']) || part == "\\" {
             continue;
         }
         let mut joined = String::new();
@@ -98,4 +99,14 @@ fn unescape(text: &str) -> Option<String> {
         units.extend_from_slice(char.encode_utf16(&mut [0; 2]));
     }
     String::from_utf16(&units).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_comment_after_a_lone_backslash_is_no_key() {
+        assert_eq!(parse_properties("\\\n# a = 1\nb = 2").unwrap().len(), 1);
+    }
 }
