@@ -320,7 +320,7 @@ impl Ports {
             ..self.api.mesh_service.clone()
         };
         server.register(&mut pages.registry());
-        pages.views.observe_store_server(&server);
+        pages.views.observe_store_server(server);
         let metrics: MetricsText = Arc::new(move || pages.metrics());
         let control = Services::default()
             .with(config)

@@ -194,8 +194,8 @@ def draw_outage(seed: int) -> Scenario:
     if fault == "probers":
         it = replace(it, upstream="cluster", probe=True, traffic="steady", nodes=4)
     if it.victims == 2 and seed % 3:
-        # Only a probe and a threshold lead to panic mode while an endpoint is healthy.
-        it = replace(it, probe=True, panics=seed % 2 == 1 and it.upstream != "service")
+        # Only a probe leads to panic mode.
+        it = replace(it, probe=True)
     if fault in ("off", "partition", "cut"):
         # An ejection lasts longer than the target for a machine's return, which is for the default settings.
         it = replace(it, outlier=False)
@@ -217,4 +217,7 @@ def draw_outage(seed: int) -> Scenario:
         it = replace(it, nodes=1, outage_timeout=20 if is_limited else None)
     if it.server == "nginx-h2" and (it.downstream == "tcp" or it.upstream == "address"):
         it = replace(it, server="nginx")
+    if it.victims == 2 and it.probe and it.upstream != "service":
+        # By default, a Cluster with a healthy endpoint does not panic.
+        it = replace(it, panics=it.server == "python")
     return it
