@@ -2,7 +2,9 @@
 # tier: long
 # area: store services
 # summary: The manual's programs get typed config and start in an outage; Spring and urljoin can use the keys' URL
-# needs: root ip unshare nsenter node /usr/bin/go=apt:golang-go javac /usr/share/java/spring3-web.jar=apt:libspring-web-java /usr/share/java/httpclient.jar=apt:libhttpclient-java
+# needs: root ip unshare nsenter node /usr/bin/go=apt:golang-go javac
+# needs: /usr/share/java/spring3-web.jar=apt:libspring-web-java
+# needs: /usr/share/java/httpclient.jar=apt:libhttpclient-java
 # takes: 1m
 """Three servers. Spring, Apache HttpClient and `urljoin` all remove an empty segment from a path."""
 
