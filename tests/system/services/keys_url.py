@@ -60,7 +60,7 @@ def check_programs(mesh: Mesh) -> None:
     for follower in followers:
         wait_for_config(follower, {"workers": 4, "new_checkout": True})
     check("unknown" not in report, report)
-    until("all are listed", lambda: node.skein("services", "shop").count("current") >= len(followers))
+    until("all are listed", lambda: node.skein("services", "shop").count("CURRENT") == len(followers))
     passed("the programs get booleans, and appear in `skein services`")
 
     for process in (*followers, *mesh.servers):

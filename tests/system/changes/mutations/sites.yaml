@@ -549,13 +549,14 @@ balancing:
       routes:
         - { match: { path: /split }, to: [{ cluster: app, subset: { version: v1 }, weight: 2 }] }
         - { match: { path: /subset }, to: app, subset: { version: v1 } }
+        - { match: { path: /sticky }, to: app, sticky: { ttl: 2h, domain: site.test, secure: true, same_site: lax } }
         - to: app
           hash:
             - { header: x-user, terminal: true }
             - { query_parameter: user }
             - { cookie: { name: cart, ttl: 2h, path: /cart, domain: site.test, secure: true, same_site: lax } }
             - { source_ip: true }
-  requests: [{}, { headers: { x-user: ann } }, { path: /split }, { path: /subset }]
+  requests: [{}, { headers: { x-user: ann } }, { path: /split }, { path: /subset }, { path: /sticky }]
 
 clusters:
   config:
@@ -626,7 +627,7 @@ services:
       user: root
       instances: [{ address: $app, ports: { admin: $app_port }, name: first, node: n1, labels: { version: v1 }, weight: 2 }]
       egress: [$sink]
-      keys: true
+      keys: { prefix: app/, access: readwrite }
       edge_namespaces: [shop]
       withdrawn_namespaces: [wiki]
       upgrades: [websocket]
