@@ -102,6 +102,20 @@ impl Ewma {
         }
     }
 
+    /// Like [`Self::fail`], for a request that the endpoint accepted and then dropped. If that follows
+    /// a suspension, the next one is the longest: each further test could lose a request.
+    pub fn fail_after_delivery(&mut self, took: Duration, now: Instant) {
+        let is_repeated = self
+            .suspended_until
+            .is_some_and(|until| until + took <= now);
+        if is_repeated && self.counts(took, now) {
+            // This restarts the decay, which would otherwise make it the fastest endpoint for good.
+            self.observe_error(Duration::ZERO, now);
+            self.suspended_until = Some(now + DECAY);
+        }
+        self.fail(took, now);
+    }
+
     /// Records an error response after `took`. It never lowers the estimate. A single error does
     /// not raise it either, since the request may be to blame.
     pub fn observe_error(&mut self, took: Duration, now: Instant) {
@@ -232,6 +246,14 @@ mod tests {
             ewma.observe(5 * MS, start);
             assert_eq!(ewma, before);
         }
+    }
+
+    #[test]
+    fn the_requests_that_one_crash_drops_suspend_an_endpoint_only_briefly() {
+        let start = Instant::now();
+        let mut ewma = Ewma::new([], start);
+        (0..20).for_each(|_| ewma.fail_after_delivery(MS, start));
+        assert!(ewma.seconds(start + SUSPENSION_MIN, true) < FAILING_SECONDS);
     }
 
     #[test]

@@ -250,7 +250,12 @@ impl Upstream {
         if self.tracks_latency() {
             let cell = &self.endpoints[endpoint].ewma;
             let mut ewma = cell.get();
-            ewma.fail(elapsed(), Instant::now().into_std());
+            let (took, now) = (elapsed(), Instant::now().into_std());
+            if seen == AttemptOutcome::Broken {
+                ewma.fail_after_delivery(took, now);
+            } else {
+                ewma.fail(took, now);
+            }
             cell.set(ewma);
         }
     }

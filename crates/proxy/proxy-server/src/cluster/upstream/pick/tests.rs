@@ -173,6 +173,27 @@ fn peak_ewma_avoids_slow_and_failing_endpoints() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn peak_ewma_rarely_tests_an_endpoint_that_keeps_dropping_requests() {
+    let cluster = cluster(&format!("{TWO}, balance: peak_ewma"));
+    let upstream = upstream(&cluster, None);
+    let second = Duration::from_secs(1);
+    upstream.record_response(0, 200, Instant::now());
+    upstream.record_response(1, 200, Instant::now());
+    let _busy = upstream.endpoints[0].enter();
+    for (outcome, expected) in [
+        (AttemptOutcome::LocalFailure, [0, 1000]),
+        (AttemptOutcome::LocalFailure, [0, 1000]),
+        (AttemptOutcome::Broken, [1000, 0]),
+    ] {
+        upstream.record_failure(1, outcome, Duration::default);
+        tokio::time::advance(2 * second).await;
+        assert_eq!(counts(&upstream), expected);
+    }
+    tokio::time::advance(8 * second).await;
+    assert_eq!(counts(&upstream), [0, 1000]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn peak_ewma_uses_an_endpoint_as_soon_as_its_outage_ends() {
     let cluster = cluster(&format!("{TWO}, balance: peak_ewma"));
     let upstream = upstream(&cluster, None);
