@@ -17,6 +17,9 @@ pub(super) struct Trial {
     pub(super) is_service_up: bool,
     /// `None` if the Service was down, so that no release can be worse.
     before: Option<CallLog>,
+    is_rejected: bool,
+    /// It replaces a rejected release, and has the baseline of that one.
+    is_fallback: bool,
 }
 
 impl Trial {
@@ -27,13 +30,22 @@ impl Trial {
             listed_ms: None,
             is_service_up: false,
             before: None,
+            is_rejected: false,
+            is_fallback: false,
         }
     }
 
     /// For the next start.
     pub(super) fn next(self) -> Self {
+        // Neither a rejected release nor the gap after it may excuse a repeated deploy.
+        let is_fallback = self.is_rejected || (self.is_fallback && self.listed_ms.is_none());
         Self {
-            before: self.is_service_up.then_some(self.calls),
+            before: if is_fallback {
+                self.before
+            } else {
+                self.is_service_up.then_some(self.calls)
+            },
+            is_fallback,
             ..Self::new()
         }
     }
@@ -53,16 +65,67 @@ impl Trial {
         let Some(time) = settings.trial_time(self.started) else {
             return false;
         };
-        let verdict = match &self.before {
-            Some(before) => self
-                .calls
-                .judge(before, listed_ms.saturating_add(millis(time))),
-            None => Some(Ok(())),
-        };
+        let verdict = self.judge(listed_ms.saturating_add(millis(time)));
         verdict.map(|it| settings.set_verdict(it)).is_none()
+    }
+
+    fn judge(&mut self, end_ms: u64) -> Option<Result<(), String>> {
+        let verdict = match &self.before {
+            Some(before) => self.calls.judge(before, end_ms)?,
+            None => Ok(()),
+        };
+        self.is_rejected = verdict.is_err();
+        Some(verdict)
     }
 }
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TRIAL_MS: u64 = 5000;
+
+    /// Serves 100 calls a second for the time of a trial, of which `errors` fail.
+    fn serve(mut trial: Trial, errors: u64) -> Trial {
+        (trial.listed_ms, trial.is_service_up) = (Some(0), true);
+        for second in 1..=TRIAL_MS / 1000 {
+            (trial.calls).record(100 * second, errors * second, 1000 * second);
+        }
+        trial
+    }
+
+    fn passes(trial: &mut Trial) -> bool {
+        trial.judge(TRIAL_MS).unwrap().is_ok()
+    }
+
+    /// The start that follows a rejected release.
+    fn after_rejection() -> Trial {
+        let mut bad = serve(serve(Trial::new(), 0).next(), 100);
+        assert!(!passes(&mut bad));
+        bad.next()
+    }
+
+    #[test]
+    fn a_rejected_release_fails_again_before_the_previous_one_is_back() {
+        for trial in [after_rejection(), after_rejection().next()] {
+            assert!(!passes(&mut serve(trial, 100)));
+        }
+        assert!(passes(&mut serve(after_rejection().next(), 0)));
+    }
+
+    #[test]
+    fn a_previous_release_that_fails_too_is_the_next_baseline() {
+        let fallback = serve(after_rejection(), 100);
+        assert!(passes(&mut serve(fallback.next(), 100)));
+    }
+
+    #[test]
+    fn any_release_passes_if_the_service_was_down() {
+        let never_healthy = serve(Trial::new(), 0).next();
+        assert!(passes(&mut serve(never_healthy.next(), 100)));
+    }
 }
