@@ -168,6 +168,27 @@ mod tests {
     }
 
     #[test]
+    fn an_endpoint_that_drops_every_request_gets_few_on_a_quiet_site() {
+        for (interval, lost_max) in [(100 * MS, 3), (1200 * MS, 13), (15_000 * MS, 51)] {
+            let mut now = Instant::now();
+            let mut working = Ewma::new([], now);
+            working.observe(20 * MS, now);
+            let (mut broken, mut lost) = (working, 0);
+            for _ in 0..100 {
+                now += interval;
+                if broken.seconds(now, true) <= working.seconds(now, true) {
+                    broken.fail_after_delivery(MS, now + MS);
+                    lost += 1;
+                } else {
+                    working.observe(20 * MS, now);
+                }
+            }
+            assert!((1..=lost_max).contains(&lost), "{lost} at {interval:?}");
+            assert!(broken.seconds(now + MS + DECAY, true) < 0.020);
+        }
+    }
+
+    #[test]
     fn peaks_apply_immediately_and_decay_slowly() {
         let start = Instant::now();
         let mut ewma = Ewma::new([], start);
