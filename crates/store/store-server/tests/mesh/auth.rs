@@ -229,7 +229,7 @@ fn every_method_requires_authentication() {
             // The `Keys` service.
             "Erase",
             // These are denied because of their keys.
-            "Lock Campaign Leader",
+            "Lock Campaign Leader Describe",
         ];
         let expected: BTreeSet<String> = expected
             .iter()
