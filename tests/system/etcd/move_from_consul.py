@@ -50,14 +50,16 @@ def stored(host: Host, prefix: str) -> dict[str, bytes]:
 
 
 def follow_the_guide(host: Host) -> None:
+    host.write("billing.yaml", "debug: false")
     for block in code_blocks("store/keys.md", {}):
         if block.startswith("{"):
             host.skein("kv", "import", "--dry-run", stdin=block)
         elif block.startswith("kind:"):
-            host.skein("apply", "-f", "-", stdin=block)
+            host.skein("apply", "-f", host.write("policy.yaml", block))
         elif not block.startswith("skein:"):
             host.run("bash", "-ec", block)
     check_equal("the copy", stored(host, "staging/"), {"region": b"west", "workers": b"5"})
+    check_equal("the converted prefix", stored(host, "billing/"), {"debug": b"false"})
     expected = {key.removeprefix("shop/"): value for key, value in SHOP.items()}
     confirm(stored(host, "shop/") == expected, "etcdctl reads what Consul had")
 
