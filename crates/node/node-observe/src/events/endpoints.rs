@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 /// How long changes are collected, so that a burst costs one comparison.
 const BATCH_DELAY: Duration = Duration::from_millis(250);
-/// The most failures that are remembered. The recovery from a further one is no event.
+/// The most failures that are remembered. Beyond that, recoveries are not reported.
 const FAILING_MAX: usize = 10_000;
 
 /// The endpoints whose last event is a failure, by cluster and address.
