@@ -37,6 +37,7 @@ KINDS = [
     ("signed-in", "staff", PLACES, 1),
     ("report", "staff", ("m1", AGENT), 1),
     ("stock", "staff", PLACES, 0.5),
+    ("basket", "staff", ("m2", AGENT), 1),
     ("etcd3", "orders", SERVERS, 0.5),
     ("by-proxy", "worker", PLACES, 1),
     ("by-dns", "worker", PLACES, 0.5),

@@ -16,12 +16,14 @@ from harness.hosts import Host, Process
 from harness.machines import Bridge, Machine
 from harness.meshes import Mesh
 from harness.nodes import Node
+from harness.resolver import start_resolver
 from harness.sandbox import Sandbox
 from portal import Portal
 
 HERE = Path(__file__).parent
 SITE = HERE.resolve() / "apps/site"
 STORE_NAME = "store.internal"
+WAREHOUSE_NAME = "warehouse.test"
 QUOTA_MIB = 32
 # The users of the applications in greedy.py.
 FILLER, LOCKED_OUT = "reports", "legacy"
@@ -65,7 +67,11 @@ class Deployment:
         self.clients = Clients()
         self.portal = Portal(box, self.bridge.gateway)
         self.warehouse = Machine(self.bridge, 5, "warehouse")
+        # The portal's BIND has port 53 of the laptop's first address.
+        self._resolver, self._names = f"{self.bridge.subnet}.8", {}
+        box.ip(f"address add {self._resolver}/24 dev {Bridge.DEVICE}")
         self.boot_warehouse()
+        start_resolver(self._resolver, self._names, ttl=3600)
         self.password = secrets.token_hex(12)
         self.token = secrets.token_hex(12)
         self.release = 1
@@ -98,7 +104,7 @@ class Deployment:
         self.operate("secret", "create", "api-env", "--from-env-file=api.env")
         for name, file in self.portal.secret_files.items():
             self.operate("secret", "create", name, f"--from-file=key={file}")
-        values = {"SITE": SITE, "HOME": laptop.home, "LAPTOP": self.bridge.gateway, "WAREHOUSE": self.warehouse.address}
+        values = {"SITE": SITE, "HOME": laptop.home, "LAPTOP": self.bridge.gateway, "WAREHOUSE": WAREHOUSE_NAME}
         for file in shutil.copytree(HERE / "config/mesh", laptop.home / "config").iterdir():
             file.write_text(Template(file.read_text()).substitute(values))
         self.apply("--wait")
@@ -153,7 +159,12 @@ class Deployment:
         self.start_worker(place)
 
     def boot_warehouse(self) -> None:
-        """A machine without a node, whose application is an endpoint of the Cluster `stock`."""
+        """A machine without a node, whose application is an endpoint of the Cluster `stock`.
+
+        Each boot gives it another address, long before the TTL of its name expires.
+        """
+        self.warehouse.renumber(6 if self.warehouse.address.endswith(".5") else 5)
+        self._names[WAREHOUSE_NAME] = self.warehouse.address
         self.warehouse.connect()
         self.warehouse.start("stock", "python3", HERE / "apps/warehouse.py", self.warehouse.address)
 
@@ -208,6 +219,7 @@ class Deployment:
     def _new_node(self, place: str, name: str, number: int) -> Node:
         machine = Machine(self.bridge, number, name)
         flags = (*SERVER_FLAGS, f"--tls-san={own_name(machine.address)}") if place in SERVERS else ()
+        flags += (f"--dns-servers={self._resolver}:53",)
         node = Node(machine, f"--config={HERE / 'config/node.yaml'}", f"--files-root={SITE}", *flags, supervised=True)
         return self.shared_disk.attach(node) if place in SERVERS else node
 

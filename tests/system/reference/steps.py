@@ -113,7 +113,10 @@ def stall_disks(deployment: Deployment, judge: Judge) -> None:
 
 
 def kill_leader(deployment: Deployment, judge: Judge, candidates: list[str]) -> None:
-    """The leader's machine and the warehouse lose power, so that no peer gets a reset, and boot again."""
+    """The leader's machine and the warehouse lose power, so that no peer gets a reset, and boot again.
+
+    The warehouse returns at another address.
+    """
     if (place := deployment.leader()) not in candidates:
         place = candidates[0]
         deployment.operate("member", "move-leader", deployment.nodes[place].name)

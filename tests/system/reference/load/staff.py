@@ -74,5 +74,24 @@ def stock(place: str) -> Send:
     return send
 
 
+def basket(place: str) -> Send:
+    """A sticky session at the same endpoints. It may leave only the warehouse, because the other never fails."""
+    cookie, was_warehouse = "", None
+
+    def send() -> None:
+        nonlocal cookie, was_warehouse
+        url, headers = f"https://{address_of(place)}:{PORT}/basket", {"cookie": cookie}
+        response = request(url, host=DOMAIN, headers=headers, tls=TLS, seconds=TIMEOUT_SECONDS)
+        check(response.status == 200, f"status {response.status}: {response.text}")
+        before, was_warehouse = was_warehouse, response.text == "warehouse"
+        if new := response.headers.get("set-cookie"):
+            cookie = new.partition(";")[0]
+            require(before is not False, "a session at a working endpoint got a new cookie")
+        else:
+            require(was_warehouse == before, "the session is at an endpoint that its cookie does not name")
+
+    return send
+
+
 if __name__ == "__main__":
-    run({"signed-in": signed_in, "report": report, "stock": stock})
+    run({"signed-in": signed_in, "report": report, "stock": stock, "basket": basket})

@@ -31,6 +31,7 @@ routes:
     to: $LAPTOP:9000
   - { name: packages, match: { path_prefix: /packages }, to: "$LAPTOP:9000" }
   - { name: stock, match: { path: /stock }, to: stock }
+  - { name: basket, match: { path: /basket }, to: stock, sticky: { secure: true } }
   - name: staff
     filters:
       - oidc:
