@@ -36,14 +36,22 @@ pub(crate) fn check(store: &Store) -> Result<(), Status> {
 /// # Errors
 /// See [`check`].
 pub(crate) fn check_path(store: &Store, path: &str) -> Result<(), Status> {
-    if STATUS_METHODS.iter().any(|prefix| path.starts_with(prefix)) {
+    if reports_status(path) {
         return Ok(());
     }
     check(store)?;
-    if path.starts_with("/etcdserverpb.KV/") || path.starts_with("/keyspb.") {
+    if reads_keys(path) {
         store.check_image(alarms::check_read)?;
     }
     Ok(())
+}
+
+fn reports_status(path: &str) -> bool {
+    STATUS_METHODS.iter().any(|prefix| path.starts_with(prefix))
+}
+
+fn reads_keys(path: &str) -> bool {
+    path.starts_with("/etcdserverpb.KV/") || path.starts_with("/keyspb.")
 }
 
 #[cold]
@@ -76,4 +84,19 @@ pub fn state_error(store: &Store) -> Option<String> {
         ..
     } = &*integrity.borrow();
     corruption.as_ref().or(no_majority.as_ref()).cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn methods_are_treated_as_recorded() {
+        let recorded = include_str!("../tests/methods.txt");
+        for line in recorded.lines().filter(|it| it.starts_with(['/', '*'])) {
+            let row: Vec<_> = line.split_whitespace().collect();
+            assert_eq!(reports_status(row[0]), row[2] == "served", "{line}");
+            assert_eq!(reads_keys(row[0]), row[2] == "keys", "{line}");
+        }
+    }
 }

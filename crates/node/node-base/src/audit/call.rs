@@ -9,7 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rpc::{Answering, Call, CallObserver, CommonName, Handler, Observer, Revoked};
 use serde_json::{Value, json};
 use store_api::errors;
-use store_api::verdict::Proposed;
+use store_api::verdict::{Proposed, reason_code};
 use store_server::Operation;
 use tls::ClientIdentity;
 use tonic::body::Body;
@@ -230,10 +230,8 @@ fn is_indefinite(status: &Status) -> bool {
 
 /// Only fixed texts: other messages may quote a value.
 fn reason(status: &Status) -> Option<&str> {
-    match status.metadata().get("skein-refusal") {
-        Some(refusal) => refusal.to_str().ok(),
-        None => status.message().strip_prefix("etcdserver: "),
-    }
+    let code = Some(reason_code(status)).filter(|it| !it.is_empty());
+    code.or_else(|| errors::cause(status.message()))
 }
 
 #[cfg(test)]
@@ -298,5 +296,21 @@ mod tests {
     fn a_new_method_is_recorded_without_its_fields() {
         assert_eq!(lines_of("/a.New/Method"), [json!(["New/Method", {}, "ok"])]);
         assert!(lines_of("/etcdserverpb.KV/Range").is_empty());
+    }
+
+    #[test]
+    fn methods_are_treated_as_recorded() {
+        let recorded = include_str!("../../../../store/store-server/tests/methods.txt");
+        for line in recorded.lines().filter(|it| it.starts_with(['/', '*'])) {
+            let row: Vec<_> = line.split_whitespace().collect();
+            let mut call = Call::default();
+            *call.uri_mut() = row[0].parse().unwrap();
+            let record = CallRecord::new(AuditLog::start(None, "n1").unwrap(), &call);
+            assert_eq!(
+                methods::is_routine(&record.action, None),
+                row[7] == "routine",
+                "{line}"
+            );
+        }
     }
 }

@@ -326,3 +326,21 @@ fn is_listed(service: &str, name: &str) -> bool {
         .iter()
         .any(|(listed, names)| *listed == service && names.contains(&name))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn methods_are_treated_as_recorded() {
+        let recorded = include_str!("../../../../store/store-server/tests/methods.txt");
+        for line in recorded.lines().filter(|it| it.starts_with(['/', '*'])) {
+            let row: Vec<_> = line.split_whitespace().collect();
+            let mut call = Call::default();
+            *call.uri_mut() = row[0].parse().unwrap();
+            let is_open = matches!(Operation::of(&call), Operation::Method { service, name } if is_listed(service, name));
+            assert_eq!(is_open, row[8] != "-", "{line}");
+            assert_eq!(is_open && may_write(&call), row[8] == "write", "{line}");
+        }
+    }
+}

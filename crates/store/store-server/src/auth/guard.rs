@@ -123,3 +123,18 @@ impl Handler for GuardedServices {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn methods_are_treated_as_recorded() {
+        let recorded = include_str!("../../tests/methods.txt");
+        for line in recorded.lines().filter(|it| it.starts_with(['/', '*'])) {
+            let row: Vec<_> = line.split_whitespace().collect();
+            assert_eq!(format!("{:?}", requirement_for(row[0])), row[1], "{line}");
+            assert_eq!(LONG_LIVED.contains(&row[0]), row[3] == "held", "{line}");
+        }
+    }
+}

@@ -94,3 +94,21 @@ fn not_a_server() -> Status {
         "the peer port admits only servers of the mesh",
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn methods_are_treated_as_recorded() {
+        let recorded = include_str!("../../../../../store/store-server/tests/methods.txt");
+        for line in recorded.lines().filter(|it| it.starts_with(['/', '*'])) {
+            let row: Vec<_> = line.split_whitespace().collect();
+            assert_eq!(
+                DENIED_ON_DEPARTURE.contains(&row[0]),
+                row[6] == "denied",
+                "{line}"
+            );
+        }
+    }
+}

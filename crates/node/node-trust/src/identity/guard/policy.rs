@@ -255,4 +255,40 @@ mod tests {
             assert_eq!(allowed(path), expected, "{path}");
         }
     }
+
+    /// The letter of the recorded methods for this call.
+    fn decision(principal: Principal, operation: Operation<'_>) -> char {
+        match open_route(operation).map_or_else(|| route(principal, operation), Ok) {
+            Ok(Route::Store) => 'S',
+            Ok(Route::Direct) => 'D',
+            Ok(Route::StatusViews) => 'V',
+            Err(Denial::NoCredentials) => 'c',
+            Err(Denial::NeedsIdentity) => 'i',
+            Err(Denial::Role(_)) => 'r',
+            Err(Denial::AuthRequired) => 'a',
+        }
+    }
+
+    #[test]
+    fn methods_are_treated_as_recorded() {
+        let recorded = include_str!("../../../../../store/store-server/tests/methods.txt");
+        for line in recorded.lines().filter(|it| it.starts_with(['/', '*'])) {
+            let row: Vec<_> = line.split_whitespace().collect();
+            let operation = Operation::at(row[0]);
+            let principals = [
+                Principal::Anonymous,
+                Principal::Token,
+                Principal::FileCertificate,
+                Principal::Mesh(Role::Server),
+                Principal::Mesh(Role::Admin),
+                Principal::Mesh(Role::Viewer),
+                Principal::Mesh(Role::Monitor),
+                Principal::Mesh(Role::Agent),
+                Principal::Mesh(Role::Xds),
+            ];
+            let decisions = principals.map(|principal| decision(principal, operation));
+            assert_eq!(String::from_iter(decisions), row[4], "{line}");
+            assert_eq!(is_status(operation), row[5] == "served", "{line}");
+        }
+    }
 }
