@@ -21,6 +21,7 @@ const TEXT_CHARS_MAX: usize = 300;
 /// The view of recent dry runs and changes. It has clients' hosts and paths, so it is not part of
 /// the view of roll-outs, which monitors may read.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Impacts {
     /// Where the view comes from.

@@ -16,6 +16,7 @@ pub type Key = (String, String);
 
 /// Something that is broken, or about to break.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Problem {
     /// The name of its [`Code`]. A later version may send others.
@@ -44,6 +45,7 @@ pub struct Problem {
 
 /// A config version that may have caused a problem.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Change {
     /// Its number.
@@ -58,6 +60,7 @@ pub struct Change {
 
 /// How urgent an event or a problem is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
     /// It needs no action.

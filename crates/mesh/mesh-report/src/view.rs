@@ -14,9 +14,12 @@ mod explain;
 mod graph;
 mod instances;
 mod keys;
+mod name;
 mod overview;
 mod services;
 mod settings;
+#[cfg(test)]
+mod tests;
 mod top;
 mod xds;
 
@@ -25,7 +28,7 @@ pub use changes::{
     Config, Diff, History, Refusal, ResourceChange, ResourceRow, RolloutAction, RolloutView,
     Rollouts, StageFigures, StageView, Version, VersionSummary,
 };
-pub use common::{EndpointCounts, Health, MissingNode, Origin, Traffic, ViewError, ViewName};
+pub use common::{EndpointCounts, Health, MissingNode, Origin, Traffic, ViewError};
 pub use doctor::{Doctor, Finding, Outcome};
 pub use endpoints::{Ejection, EndpointRow, EndpointState, Endpoints, ProbeVerdict};
 pub use errors::{ErrorRow, Errors};
@@ -36,6 +39,7 @@ pub use instances::{
     InstanceHealth, InstanceProbe, InstanceRow, Instances, ProbeRow, ServiceInstances,
 };
 pub use keys::{HeldKeys, KeysError, KeysHolder, KeysRow, KeysState, ServiceKeys};
+pub use name::{MonitorAccess, TeamAccess, ViewName, ViewSpec};
 pub use overview::{NodeRow, Overview, Sample};
 pub use services::{CallRow, ObservedRow, RuleRow, ServiceRow, Services, Unmatched};
 pub use settings::{InstanceSettings, ServiceSettings, SettingsRow, SettingsState};

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use mesh_report::view::{MonitorAccess, ViewName};
 use tls::ClientIdentity;
 
 /// Why a client with [`Access::Status`] is denied a page or view.
@@ -22,21 +23,29 @@ pub enum Access {
 }
 
 impl Access {
-    /// The access that the view `name` requires. A new view needs full access until it is listed.
+    /// The access that the view `name` requires. An unknown view needs full access.
     pub fn for_view(name: &str) -> Self {
-        // Not `graph`: it shows the conditions of routes, such as the value of a secret header.
-        match name {
-            "overview" | "doctor" | "events" | "certificates" | "top" | "endpoints"
-            | "instances" | "rollouts" | "xds" => Self::Status,
-            _ => Self::Full,
+        match monitor_access(name) {
+            MonitorAccess::Allowed | MonitorAccess::Restricted { .. } => Self::Status,
+            MonitorAccess::Denied => Self::Full,
         }
     }
 
     /// The parameter that keeps the config out of the view `name`, for a client without full
     /// access. It must come last, to override the client's own.
     pub fn restriction(name: &str) -> Option<(String, String)> {
-        (name == "top").then(|| ("details".to_owned(), "false".to_owned()))
+        match monitor_access(name) {
+            MonitorAccess::Restricted { parameter, value } => {
+                Some((parameter.to_owned(), value.to_owned()))
+            }
+            MonitorAccess::Allowed | MonitorAccess::Denied => None,
+        }
     }
+}
+
+fn monitor_access(view: &str) -> MonitorAccess {
+    let view = view.parse::<ViewName>();
+    view.map_or(MonitorAccess::Denied, |it| it.spec().monitors)
 }
 
 /// A request that was denied.
@@ -109,6 +118,13 @@ impl Grant {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_view_that_no_node_has_needs_full_access() {
+        for name in ["", "keys", "store", "Overview", "overview/"] {
+            assert_eq!(Access::for_view(name), Access::Full, "{name}");
+        }
+    }
 
     #[test]
     fn only_loopback_clients_are_trusted_by_default() {

@@ -19,6 +19,7 @@ pub struct Proposal {
 
 /// What a change would do to the recent traffic of the mesh.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Impact {
     /// How long traffic stays in the samples.
@@ -57,6 +58,7 @@ pub struct Impact {
 
 /// Traffic that the change affects in one way, on any node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "ImpactRow"))]
 #[serde(default)]
 pub struct MergedRow {
     /// Its name for `--accept`. Empty unless the traffic would fail.
@@ -77,6 +79,7 @@ pub struct MergedRow {
 
 /// Access that a change opens.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct AccessRow {
     /// Its name for `--accept`.
@@ -95,6 +98,7 @@ pub struct AccessRow {
 
 /// A changed field that nothing has exercised.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NotJudgedField {
     /// `Kind/name` or `Kind/namespace/name`.
@@ -109,6 +113,7 @@ pub struct NotJudgedField {
 
 /// Nodes whose traffic was not replayed for one reason.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NotJudged {
     /// A text that can follow a node's name, such as "is down".
@@ -119,6 +124,7 @@ pub struct NotJudged {
 
 /// A change and its impact, as the server that received it remembers them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Assessment {
     /// When it was made, in milliseconds since the Unix epoch.
@@ -141,6 +147,7 @@ pub struct Assessment {
 
 /// What became of an assessed change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum AssessmentResult {
     /// It was only a dry run.

@@ -74,6 +74,7 @@ pub struct SharedBucket {
 
 /// Instances of one Service that would take new settings in one way.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct InstanceImpact {
     /// `name` or `namespace/name`.
@@ -150,6 +151,7 @@ impl ImpactRow {
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Effect {
     /// It would fail, or be redirected instead of served.

@@ -6,6 +6,7 @@ use crate::view::common::{Health, Origin};
 
 /// Every certificate that the mesh uses.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Certificates {
     /// Where the view comes from.
@@ -16,6 +17,7 @@ pub struct Certificates {
 
 /// One certificate.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct CertificateRow {
     /// `managed`, `secret`, `file`, `node`, `service` or `ca`.

@@ -15,6 +15,7 @@ use crate::view::common::Origin;
 
 /// The resources of one version.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Config {
     /// Where the view comes from.
@@ -31,6 +32,7 @@ pub struct Config {
 
 /// One resource.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ResourceRow {
     /// `Kind/namespace/name`.
@@ -47,6 +49,7 @@ pub struct ResourceRow {
 
 /// One node's reason for not applying a resource.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Refusal {
     /// The node.
@@ -57,6 +60,7 @@ pub struct Refusal {
 
 /// A page of versions.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct History {
     /// Where the view comes from.
@@ -71,6 +75,7 @@ pub struct History {
 
 /// One version, without its diff.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct VersionSummary {
     /// Its number.
@@ -93,6 +98,7 @@ pub struct VersionSummary {
 
 /// A resource that differs between two versions.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ResourceChange {
     /// `Kind/namespace/name`.
@@ -106,6 +112,7 @@ pub struct ResourceChange {
 
 /// One version, with the diffs in its summary.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Version {
     /// Where the view comes from.
@@ -120,6 +127,7 @@ pub struct Version {
 
 /// The difference between two versions.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Diff {
     /// Where the view comes from.
@@ -136,6 +144,7 @@ pub struct Diff {
 
 /// The roll-outs that are kept.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Rollouts {
     /// Where the view comes from.
@@ -148,6 +157,7 @@ pub struct Rollouts {
 
 /// One roll-out, or one change that needs confirmation.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Rollout"))]
 #[serde(default)]
 pub struct RolloutView {
     /// The version that it sends out.
@@ -184,6 +194,7 @@ pub struct RolloutView {
 
 /// A command that an operator gave to a roll-out.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RolloutAction {
     /// When it was given.
@@ -196,6 +207,7 @@ pub struct RolloutAction {
 
 /// One stage of a roll-out.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Stage"))]
 #[serde(default)]
 pub struct StageView {
     /// Its name.
@@ -221,6 +233,7 @@ pub struct StageView {
 
 /// The traffic that a stage is judged by.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct StageFigures {
     /// All requests.

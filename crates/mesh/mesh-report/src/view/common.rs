@@ -1,116 +1,8 @@
-//! What every view shares: its name, its origin and its traffic figures.
+//! What every view shares: its errors, its origin and its traffic figures.
 
 use std::fmt;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-
-/// The name of a view, as in `/ui/api/VIEW` and `Views.Query`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum ViewName {
-    /// Quorum, nodes and the traffic of the whole mesh.
-    Overview,
-    /// The traffic graph.
-    Graph,
-    /// The health of endpoints.
-    Endpoints,
-    /// Services and the health of their instances.
-    Instances,
-    /// The busiest nodes, listeners, virtual hosts, routes, clusters or endpoints.
-    Top,
-    /// Recent failed requests.
-    Errors,
-    /// The timeline of events.
-    Events,
-    /// Checks of the mesh's health.
-    Doctor,
-    /// Certificates and their expiry.
-    Certificates,
-    /// The resources of the config.
-    Config,
-    /// The versions of the config.
-    History,
-    /// One version, with its changes.
-    Version,
-    /// The difference between two versions.
-    Diff,
-    /// The active roll-out and the finished ones.
-    Rollouts,
-    /// The predicted impact of recent dry runs and changes.
-    Impact,
-    /// How a request would be routed.
-    Explain,
-    /// The calls between services, and their policy.
-    Services,
-    /// The xDS ports and their clients.
-    Xds,
-}
-
-impl ViewName {
-    /// Every view.
-    pub const ALL: [Self; 18] = [
-        Self::Overview,
-        Self::Graph,
-        Self::Endpoints,
-        Self::Instances,
-        Self::Top,
-        Self::Errors,
-        Self::Events,
-        Self::Doctor,
-        Self::Certificates,
-        Self::Config,
-        Self::History,
-        Self::Version,
-        Self::Diff,
-        Self::Rollouts,
-        Self::Impact,
-        Self::Explain,
-        Self::Services,
-        Self::Xds,
-    ];
-
-    /// The name in URLs.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Overview => "overview",
-            Self::Graph => "graph",
-            Self::Endpoints => "endpoints",
-            Self::Instances => "instances",
-            Self::Top => "top",
-            Self::Errors => "errors",
-            Self::Events => "events",
-            Self::Doctor => "doctor",
-            Self::Certificates => "certificates",
-            Self::Config => "config",
-            Self::History => "history",
-            Self::Version => "version",
-            Self::Diff => "diff",
-            Self::Rollouts => "rollouts",
-            Self::Impact => "impact",
-            Self::Explain => "explain",
-            Self::Services => "services",
-            Self::Xds => "xds",
-        }
-    }
-}
-
-impl fmt::Display for ViewName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-impl FromStr for ViewName {
-    type Err = ViewError;
-
-    fn from_str(name: &str) -> Result<Self, ViewError> {
-        let found = Self::ALL.into_iter().find(|view| view.as_str() == name);
-        found.ok_or_else(|| {
-            let known = Self::ALL.map(Self::as_str).join(", ");
-            ViewError::NotFound(format!("unknown view; use one of {known}"))
-        })
-    }
-}
 
 /// Why a view cannot be produced. Each variant holds the message for the user.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -134,6 +26,7 @@ impl std::error::Error for ViewError {}
 
 /// Which node produced a view, and which nodes it lacks.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Origin {
     /// The name of the node that produced the view.
@@ -151,6 +44,7 @@ pub struct Origin {
 
 /// A node that did not send its report.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct MissingNode {
     /// Its name.
@@ -161,6 +55,7 @@ pub struct MissingNode {
 
 /// Traffic over the last few seconds. A TCP connection or UDP session counts as one request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Traffic {
     /// All requests.
@@ -177,6 +72,7 @@ pub struct Traffic {
 
 /// How well something works, from best to worst.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
     /// There is no traffic and no health check to judge by.
@@ -192,6 +88,7 @@ pub enum Health {
 
 /// Endpoints by state. Each is counted once.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct EndpointCounts {
     /// Those that pass their health checks.

@@ -7,6 +7,7 @@ use crate::view::common::Origin;
 
 /// The results of all checks.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Doctor {
     /// Where the view comes from.
@@ -24,6 +25,7 @@ pub struct Doctor {
 
 /// The result of a check, for the mesh or for one node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Finding {
     /// The name of the check, such as `quorum` or `ports`.
@@ -44,6 +46,7 @@ pub struct Finding {
 
 /// The outcome of a check, from best to worst.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
     /// It passed.

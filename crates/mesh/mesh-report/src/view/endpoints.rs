@@ -9,6 +9,7 @@ use crate::view::common::{EndpointCounts, Origin, Traffic};
 
 /// The endpoints that match a query.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Endpoints {
     /// Where the view comes from.
@@ -23,6 +24,7 @@ pub struct Endpoints {
 
 /// One endpoint of one cluster.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct EndpointRow {
     /// The cluster, as `namespace/name`.
@@ -43,6 +45,7 @@ pub struct EndpointRow {
 
 /// The state of an endpoint in the mesh.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum EndpointState {
     /// It has no health check or no verdict yet, and gets traffic.
@@ -58,6 +61,7 @@ pub enum EndpointState {
 
 /// The result of one node's health checks.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ProbeVerdict {
     /// The prober.
@@ -68,6 +72,7 @@ pub struct ProbeVerdict {
 
 /// An active ejection by one node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Ejection {
     /// The node that sends it no traffic.

@@ -10,6 +10,7 @@ use crate::view::common::Origin;
 
 /// The failed requests that match a query.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Errors {
     /// Where the view comes from.
@@ -22,6 +23,7 @@ pub struct Errors {
 
 /// One failed request or connection. Text that does not apply is empty.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ErrorRow {
     /// The node that handled it.

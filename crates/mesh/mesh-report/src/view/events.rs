@@ -9,6 +9,7 @@ use crate::view::common::Origin;
 
 /// The events that match a query.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Events {
     /// Where the view comes from.
@@ -21,6 +22,7 @@ pub struct Events {
 
 /// One event.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct EventRow {
     /// The same in every query, so that a follower can skip what it has seen.

@@ -8,11 +8,13 @@ use crate::view::common::Origin;
 
 /// The route of one request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Explain {
     /// Where the view comes from.
     pub origin: Origin,
     /// What `skein explain -o json` prints.
+    #[cfg_attr(test, schemars(extend("x-typescript" = "Explanation")))]
     pub explanation: serde_json::Value,
     /// What `skein explain` prints.
     pub text: String,

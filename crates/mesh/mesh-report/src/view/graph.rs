@@ -10,6 +10,7 @@ use crate::view::common::{EndpointCounts, Health, Origin, Traffic};
 
 /// A layered graph that flows from left to right. Lengths are CSS pixels.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Graph"))]
 #[serde(default)]
 pub struct TrafficGraph {
     /// Where the view comes from.
@@ -28,6 +29,7 @@ pub struct TrafficGraph {
 
 /// A column of the graph.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct GraphLayer {
     /// The kind of its nodes.
@@ -42,6 +44,7 @@ pub struct GraphLayer {
 
 /// The kind of a graph node, in the order that a request passes them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Layer {
     /// A bound address.
@@ -59,6 +62,7 @@ pub enum Layer {
 
 /// A box in the graph.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct GraphNode {
     /// Unique and stable, and the same as in `skein graph`: `cluster:default/web`.
@@ -95,6 +99,7 @@ pub struct GraphNode {
 
 /// A line from the right side of one box to the left side of another.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct GraphEdge {
     /// The id of the source.

@@ -12,6 +12,7 @@ use crate::view::settings::{ServiceSettings, SettingsRow};
 
 /// The services of the mesh, as the responding node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Instances {
     /// Where the view comes from.
@@ -28,6 +29,7 @@ pub struct Instances {
 
 /// One service.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ServiceInstances {
     /// `namespace/name`.
@@ -61,6 +63,7 @@ pub struct ServiceInstances {
 
 /// The probe of one instance.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ProbeRow {
     /// The node that runs the instance.
@@ -73,6 +76,7 @@ pub struct ProbeRow {
 /// The last result of the probe in a node's config. A changed probe has neither passed nor failed
 /// until it has run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct InstanceProbe {
     /// The Service, as `namespace/name`.
@@ -102,6 +106,7 @@ impl ProbeRow {
 
 /// One registered instance.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct InstanceRow {
     /// The last part of its key in the store.
@@ -131,6 +136,7 @@ pub struct InstanceRow {
 
 /// What a node knows about the health of a registered instance.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum InstanceHealth {
     /// It passes its probe.

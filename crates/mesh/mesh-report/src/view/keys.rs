@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The keys of one service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ServiceKeys {
     /// The prefix that `$SKEIN_KEYS_URL` stands for.
@@ -14,6 +15,7 @@ pub struct ServiceKeys {
 
 /// One instance.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct KeysRow {
     /// The node that runs it.
@@ -43,6 +45,7 @@ impl KeysRow {
 
 /// How an instance's keys compare with those in the store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum KeysState {
     /// They are equal.
@@ -57,6 +60,7 @@ pub enum KeysState {
 
 /// A failed read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct KeysError {
     /// When it failed, by its node's clock.

@@ -8,6 +8,7 @@ use crate::view::common::{EndpointCounts, Origin, Traffic};
 
 /// The state of the whole mesh.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Overview {
     /// Where the view comes from.
@@ -50,6 +51,7 @@ pub struct Overview {
 
 /// The traffic of the mesh during one interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Sample {
     /// The start of the interval.
@@ -60,6 +62,7 @@ pub struct Sample {
 
 /// One node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NodeRow {
     /// Its name.

@@ -14,6 +14,7 @@ use crate::view::settings::ServiceSettings;
 
 /// The services and their calls, with a drawing of the first of them. Lengths are CSS pixels.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Services {
     /// Where the view comes from.
@@ -43,6 +44,7 @@ pub struct Services {
 
 /// A kind of call that at least one node has allowed since it started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ObservedRow {
     /// The name of the caller.
@@ -57,6 +59,7 @@ pub struct ObservedRow {
 
 /// A service, or the edge.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ServiceRow {
     /// `name`, `namespace/name` or `edge`.
@@ -81,6 +84,7 @@ pub struct ServiceRow {
 
 /// What happens to a call that matches no rule.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Unmatched {
     /// It is allowed.
@@ -94,6 +98,7 @@ pub enum Unmatched {
 
 /// A rule of an Authorization.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RuleRow {
     /// Such as `Authorization/api allow[0]`.
@@ -109,6 +114,7 @@ pub struct RuleRow {
 /// The calls from one caller to one service, as the receiving nodes counted them. They accept
 /// nothing but mutual TLS.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct CallRow {
     /// The name of the caller.

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The Settings of one service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ServiceSettings {
     /// The resource, as `Settings/namespace/name`; `None` if it was deleted, or is not rolled out to
@@ -17,6 +18,7 @@ pub struct ServiceSettings {
 
 /// One instance.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct SettingsRow {
     /// The node that runs it.
@@ -99,6 +101,7 @@ impl ServiceSettings {
 
 /// One command or container, whether or not it is registered. It contains no value of a setting.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct InstanceSettings {
     /// Its Service, as `namespace/name`.
@@ -146,6 +149,7 @@ pub struct InstanceSettings {
 
 /// How far an instance is with the version that it was offered.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum SettingsState {
     /// It runs that version.

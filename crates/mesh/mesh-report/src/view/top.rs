@@ -10,6 +10,7 @@ use crate::view::common::{Health, Origin, Traffic};
 
 /// The traffic of one kind of object.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Top {
     /// Where the view comes from.
@@ -26,6 +27,7 @@ pub struct Top {
 
 /// The traffic of one object.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct TopRow {
     /// Its name.

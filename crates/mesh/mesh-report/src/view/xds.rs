@@ -8,6 +8,7 @@ use crate::view::common::Origin;
 
 /// The xDS ports of the mesh, and their clients.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Xds {
     /// Where the view comes from.
@@ -24,6 +25,7 @@ pub struct Xds {
 
 /// A server's xDS port.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct XdsServer {
     /// The server's name.
@@ -40,6 +42,7 @@ pub struct XdsServer {
 
 /// A connected client.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct XdsClientRow {
     /// The server that it is connected to.
@@ -53,6 +56,7 @@ pub struct XdsClientRow {
 
 /// Whether a client runs its server's config. The worst comes first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum XdsClientState {
     /// It has rejected an update.
@@ -66,6 +70,7 @@ pub enum XdsClientState {
 
 /// How an xDS port authenticates its clients.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum XdsAuthentication {
     /// It uses plaintext, and sends no credentials.
@@ -79,6 +84,7 @@ pub enum XdsAuthentication {
 
 /// One ADS stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct XdsClient {
     /// The node id that the client sent.
@@ -107,6 +113,7 @@ pub struct XdsClient {
 
 /// An update that a client rejected.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct XdsNack {
     /// `listener`, `route`, `cluster`, `endpoints` or `secret`.
@@ -119,6 +126,7 @@ pub struct XdsNack {
 
 /// A setting that xDS clients do not get.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct XdsUnsupported {
     /// The kind of client that it affects: `envoy` or `grpc`.

@@ -20,7 +20,7 @@ impl Parameters {
                 "the parameters exceed {PARAMETER_BYTES_MAX} bytes; shorten them"
             )));
         }
-        let accepted = accepted(view);
+        let accepted = view.spec().parameters;
         if !pairs.iter().all(|(name, _)| accepted.contains(&&**name)) {
             return Err(ViewError::Invalid(match accepted {
                 [] => format!("the view `{view}` has no parameters; remove them"),
@@ -87,34 +87,6 @@ pub(super) fn truncate<T>(rows: &mut Vec<T>, limit: usize) -> usize {
     let omitted = rows.len().saturating_sub(limit);
     rows.truncate(limit);
     omitted
-}
-
-fn accepted(view: ViewName) -> &'static [&'static str] {
-    match view {
-        ViewName::Overview | ViewName::Certificates | ViewName::Rollouts => &[],
-        ViewName::Graph => &["search", "focus", "show", "node", "limit"],
-        ViewName::Endpoints => &["cluster", "search", "state", "limit"],
-        ViewName::Instances => &["service", "limit", "settings"],
-        ViewName::Doctor => &["fresh", "can_stop"],
-        ViewName::Xds => &["limit"],
-        ViewName::Top => &["details", "by", "sort", "search", "node", "limit"],
-        ViewName::Errors => &[
-            "request_id",
-            "node",
-            "cluster",
-            "host",
-            "status",
-            "search",
-            "limit",
-        ],
-        ViewName::Events => &["kind", "node", "since_ms", "search", "limit"],
-        ViewName::Config => &["version", "kind", "search", "resource", "limit"],
-        ViewName::Services => &["search", "focus", "show", "limit", "observed"],
-        ViewName::History => &["before", "limit"],
-        ViewName::Version | ViewName::Impact => &["version"],
-        ViewName::Diff => &["from", "to"],
-        ViewName::Explain => &["url", "method", "host", "header", "client_ip"],
-    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! `skein.report.v1.Views`, for the identities of the mesh and for etcd users.
 
-use control_api::report::{Parameter, QueryRequest, QueryResponse, views_server};
-use mesh_report::view::{ViewError, ViewName};
+use control_api::report::{QueryRequest, QueryResponse, views_server};
+use mesh_report::view::{TeamAccess, ViewError, ViewName};
 use node_config::scope;
 use store_api::verdict::Proposed;
 use store_mvcc::Caller;
@@ -10,7 +10,6 @@ use tonic::{Request, Response, Status};
 
 use crate::views::instances::split_name;
 use crate::views::query::Views;
-use crate::views::team;
 
 /// The views for etcd users. One that may not read all config gets only some views, of the
 /// namespaces that it may read.
@@ -24,17 +23,16 @@ impl UserViews {
     /// Returns the caller if it may see only a part of the view.
     fn authorize(&self, call: &Request<QueryRequest>) -> Result<Option<Caller>, Status> {
         let query = call.get_ref();
-        let view = query.view.parse().ok();
-        scope::team(&self.server.store().image(), call, |access| {
-            let is_allowed = |it: &Parameter| match (view, it.name.as_str()) {
-                // Whether these exist is not the team's to know.
-                (_, "service") | (Some(ViewName::Endpoints), "cluster") => {
-                    access.may_read_namespace(split_name(&it.value).0)
-                }
-                (_, name) => name != "can_stop",
-            };
-            view.is_some_and(|it| team::VIEWS.contains(&it))
-                && query.parameters.iter().all(is_allowed)
+        let view = query.view.parse::<ViewName>();
+        let teams = view.map_or(TeamAccess::Denied, |it| it.spec().teams);
+        let mut parameters = query.parameters.iter();
+        scope::team(&self.server.store().image(), call, |access| match teams {
+            TeamAccess::Denied => false,
+            TeamAccess::Allowed => true,
+            TeamAccess::InOwnNamespace(name) => parameters
+                .filter(|it| it.name == name)
+                .all(|it| access.may_read_namespace(split_name(&it.value).0)),
+            TeamAccess::Without(name) => parameters.all(|it| it.name != name),
         })
     }
 }

@@ -10,7 +10,7 @@ use mesh_report::report::{FailureQuery, ReportRequest};
 use mesh_report::scope::{NODE_ERROR, Scope};
 use mesh_report::view::{
     Certificates, Doctor, Errors, Events, Explain, MissingNode, Origin, RolloutView,
-    VersionSummary, ViewError, ViewName,
+    VersionSummary, ViewError,
 };
 use node_config::history::Access;
 use node_config::scope;
@@ -22,18 +22,6 @@ use crate::views::context::{Context, ViewSources};
 use crate::views::explain::{self, Explainer};
 use crate::views::parameters::{Parameters, ROWS_MAX};
 use crate::views::{certificates, doctor, errors, events, history, rollouts, settings, survey};
-
-/// The views that a team may query.
-pub(super) const VIEWS: [ViewName; 8] = [
-    ViewName::Instances,
-    ViewName::Errors,
-    ViewName::Explain,
-    ViewName::Endpoints,
-    ViewName::Events,
-    ViewName::Top,
-    ViewName::Certificates,
-    ViewName::Doctor,
-];
 
 /// One team's view of the local state.
 pub(super) struct Team<'a> {
