@@ -10,7 +10,8 @@ mod tolerance;
 
 pub use importing::change;
 pub use tolerance::{
-    LOST_LOG_WARNING, VOTER_WARNING, failure_tolerance, has_lost_log, voter_problem,
+    LOST_LOG_WARNING, VOTER_WARNING, failure_tolerance, has_lost_log, is_working_voter,
+    voter_problem,
 };
 
 /// Declares a module with the generated messages, clients and servers of one package.
@@ -69,9 +70,6 @@ package! {
 /// The prefix of the error message for a rejected config. The resource, path, error and remedy
 /// follow.
 pub const REFUSAL_PREFIX: &str = "skein: config refused: ";
-
-/// Follows [`REFUSAL_PREFIX`] if the change can be sent again once the active roll-out has ended.
-pub const MUST_WAIT: &str = "this change must wait for the roll-out of version ";
 
 /// The metadata of `Proposals.Submit` that names the accepted rows, as a JSON array of ids.
 pub const ACCEPT_KEY: &str = "skein-accept";

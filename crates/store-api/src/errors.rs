@@ -1,6 +1,28 @@
 //! etcd's errors, with exactly etcd's messages and gRPC codes. Clients compare the messages.
+//!
+//! These are the only texts by which Skein decides. Its own errors carry a [`model::reason::Reason`].
 
 use tonic::Status;
+
+/// Whether `message` is exactly that of the error `known`.
+pub fn is(message: &str, known: fn() -> Status) -> bool {
+    message == known().message()
+}
+
+/// Whether `message` is that of the error `known`, to which a remedy may have been added.
+pub fn starts_with(message: &str, known: fn() -> Status) -> bool {
+    message.starts_with(known().message())
+}
+
+/// Whether `message` is that of the error `known`, which may follow some context.
+pub fn ends_with(message: &str, known: fn() -> Status) -> bool {
+    message.ends_with(known().message())
+}
+
+/// The rest of `message`, if it starts like all of etcd's errors.
+pub fn cause(message: &str) -> Option<&str> {
+    message.strip_prefix("etcdserver: ")
+}
 
 macro_rules! etcd_errors {
     ($($(#[$doc:meta])* $name:ident = $code:ident $text:literal;)*) => {

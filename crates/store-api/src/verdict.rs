@@ -1,10 +1,11 @@
-//! Whether a failed write was proposed, and so whether it is safe to retry.
+//! Why a call was refused, and whether a failed write was proposed and so is safe to retry.
 //!
-//! Skein adds the metadata `skein-proposed` to etcd's errors. This module writes and reads it, and
-//! classifies transport errors.
+//! Skein adds the metadata `skein-refusal` and `skein-proposed` to its errors. This module writes and
+//! reads them, and classifies transport errors.
 
 use std::error::Error;
 
+use model::reason::Reason;
 use tonic::metadata::MetadataValue;
 use tonic::{ConnectError, Status};
 
@@ -12,17 +13,31 @@ use tonic::{ConnectError, Status};
 /// `InvalidArgument`.
 pub const CONFIG_REFUSED: &str = "skein: config refused";
 
-/// The prefix of every message with which a `KeyPolicy` refuses a write. The code is
-/// `ResourceExhausted` for its size limit, and otherwise `InvalidArgument`.
-pub const KEY_POLICY_REFUSED: &str = "skein: KeyPolicy/";
-
-/// The prefix of every message that refuses to make a Service's document unreadable. The code is
-/// `FailedPrecondition`.
-pub const DOCUMENT_REFUSED: &str = "skein: this write would break the document";
-
-/// The request metadata with which a put or a transaction asks for that refusal, which etcd's
-/// clients do not get. Its value is ignored.
+/// The request metadata with which a put or a transaction asks for [`Reason::BreaksDocument`], which
+/// etcd's clients do not get. Its value is ignored.
 pub const CHECK_DOCUMENTS_KEY: &str = "skein-check-documents";
+
+/// The gRPC metadata key with the code of a refusal's reason.
+pub const REFUSAL_KEY: &str = "skein-refusal";
+
+/// Adds `reason` to the metadata of `status`.
+#[must_use]
+pub fn with_reason(reason: Reason, mut status: Status) -> Status {
+    let code = MetadataValue::from_static(reason.code());
+    status.metadata_mut().insert(REFUSAL_KEY, code);
+    status
+}
+
+/// The code in the metadata of `status`, for a message that passes it on. Empty if it has none.
+pub fn reason_code(status: &Status) -> &str {
+    let value = status.metadata().get(REFUSAL_KEY);
+    value.and_then(|it| it.to_str().ok()).unwrap_or_default()
+}
+
+/// Why the server refused the call, if it gave a reason that this release knows.
+pub fn reason_of(status: &Status) -> Option<Reason> {
+    Reason::decode(reason_code(status), status.message())
+}
 
 /// The gRPC metadata key that states whether a failed write was proposed.
 pub const PROPOSED_KEY: &str = "skein-proposed";
@@ -104,6 +119,15 @@ mod tests {
             assert_eq!(Proposed::of(&read), Some(proposed));
         }
         assert_eq!(Proposed::of(&crate::errors::no_leader()), None);
+    }
+
+    #[test]
+    fn a_reason_survives_encoding_and_is_absent_by_default() {
+        let status = with_reason(Reason::KeyPolicy, Status::invalid_argument("any text"));
+        let (parts, ()) = status.into_http::<()>().into_parts();
+        let read = Status::from_header_map(&parts.headers).expect("a status");
+        assert_eq!(reason_of(&read), Some(Reason::KeyPolicy));
+        assert_eq!(reason_of(&crate::errors::no_leader()), None);
     }
 
     #[test]

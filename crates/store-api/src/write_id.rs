@@ -8,9 +8,10 @@
 use std::fmt;
 use std::str::FromStr;
 
+use model::reason::Reason;
 use tonic::Status;
 
-use crate::verdict::Proposed;
+use crate::verdict::{Proposed, with_reason};
 
 /// The response metadata with the server's position in the log, in decimal.
 pub const POSITION_KEY: &str = "skein-position";
@@ -62,12 +63,14 @@ impl FromStr for WriteId {
 
 /// The write has not been applied, and never will be. It is safe to send it with a new id.
 pub fn cancelled() -> Status {
-    Status::aborted("skein: the write with this id was cancelled before it was applied")
+    let message = "skein: the write with this id was cancelled before it was applied";
+    with_reason(Reason::WriteCancelled, Status::aborted(message))
 }
 
 /// This call changed nothing, but the store cannot know whether an earlier one with its id did.
 pub fn expired() -> Status {
-    Status::failed_precondition("skein: the write's id is too old to be remembered")
+    let message = "skein: the write's id is too old to be remembered";
+    with_reason(Reason::IdExpired, Status::failed_precondition(message))
 }
 
 /// The write has been applied, but its response is lost.

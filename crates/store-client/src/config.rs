@@ -103,6 +103,7 @@ pub fn claimed_author() -> String {
 fn refused(cause: &str) -> ClientError {
     ClientError::Refused {
         message: format!("{REFUSAL_PREFIX}{cause}"),
+        must_wait: false,
     }
 }
 

@@ -72,12 +72,12 @@ impl Authenticator {
 
     /// Like [`Self::should_refresh`], for an error message.
     pub(crate) fn should_refresh_for(&self, text: &str) -> bool {
-        let known = [errors::invalid_auth_token(), errors::user_empty()];
-        let is = |known: &Status| text.ends_with(known.message());
+        let is = |known: fn() -> Status| errors::ends_with(text, known);
         // Once auth is enabled, a call without a token is authorized by the client certificate.
         let as_certificate =
-            self.omitted_token.load(Ordering::Relaxed) && is(&errors::permission_denied());
-        self.credentials.is_some() && (known.iter().any(is) || as_certificate)
+            self.omitted_token.load(Ordering::Relaxed) && is(errors::permission_denied);
+        self.credentials.is_some()
+            && (is(errors::invalid_auth_token) || is(errors::user_empty) || as_certificate)
     }
 
     /// Whether [`Self::token`] would call the store.
@@ -117,7 +117,6 @@ impl Authenticator {
             Ok(response) => response,
             Err(_elapsed) => Err(Status::unavailable(timeout_reason(remaining))),
         };
-        let not_enabled = errors::auth_not_enabled();
         let state = match response {
             Ok(response) => {
                 let token = HeaderValue::from_str(&response.into_inner().token);
@@ -125,7 +124,7 @@ impl Authenticator {
                     Status::internal("skein: the auth token is not a valid header value")
                 })?)
             }
-            Err(status) if status.message() == not_enabled.message() => {
+            Err(status) if errors::is(status.message(), errors::auth_not_enabled) => {
                 self.omitted_token.store(true, Ordering::Relaxed);
                 State::AuthDisabled
             }

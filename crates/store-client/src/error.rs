@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use model::reason::Reason;
 use store_api::verdict::{self, Proposed};
 use tonic::{Code, Status};
 
@@ -29,6 +30,8 @@ pub enum ClientError {
     Refused {
         /// The server's message: resource, path, cause and remedy.
         message: String,
+        /// Whether the same change can be sent again once the active roll-out has ended.
+        must_wait: bool,
     },
     /// The requested object does not exist.
     #[error("{message}")]
@@ -60,6 +63,8 @@ pub enum ClientError {
         code: Code,
         /// The server's message.
         message: String,
+        /// Skein's reason, if the server gave one.
+        reason: Option<Reason>,
     },
     /// An endpoint address is invalid.
     #[error("invalid endpoint `{endpoint}`: {reason}")]
@@ -99,10 +104,40 @@ impl ClientError {
     /// Converts an error that a server returned.
     pub(crate) fn from_status(status: &Status) -> Self {
         let message = status.message().to_owned();
-        match status.code() {
-            _ if message.starts_with(verdict::CONFIG_REFUSED) => Self::Refused { message },
-            Code::NotFound => Self::NotFound { message },
-            code => Self::Answered { code, message },
+        match (verdict::reason_of(status), status.code()) {
+            (Some(Reason::InvalidConfig), _) => Self::Refused {
+                message,
+                must_wait: false,
+            },
+            (Some(Reason::RolloutActive), _) => Self::Refused {
+                message,
+                must_wait: true,
+            },
+            (_, Code::NotFound) => Self::NotFound { message },
+            (reason, code) => Self::Answered {
+                code,
+                message,
+                reason,
+            },
+        }
+    }
+
+    /// Whether every endpoint is up, but needs other TLS settings, so that no retry can succeed.
+    #[doc(hidden)]
+    pub fn is_tls_mismatch(&self) -> bool {
+        matches!(self, Self::Unavailable { tried }
+            if !tried.is_empty() && tried.iter().all(|it| tls::is_mismatch(&it.reason)))
+    }
+
+    /// Why the server refused the call, if it gave a reason.
+    pub fn reason(&self) -> Option<Reason> {
+        match self {
+            Self::Refused {
+                must_wait: true, ..
+            } => Some(Reason::RolloutActive),
+            Self::Refused { .. } => Some(Reason::InvalidConfig),
+            Self::Answered { reason, .. } => *reason,
+            _ => None,
         }
     }
 }

@@ -65,6 +65,7 @@ mod try_lock;
 mod watch;
 
 pub use bytes::Bytes;
+pub use model::reason::Reason;
 pub use store_api::{authpb, etcdserverpb, mvccpb};
 pub use tls::{Dialer, LoadError, PemSource, TlsFiles};
 pub use tonic::{self, Code, Status};

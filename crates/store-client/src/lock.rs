@@ -171,6 +171,7 @@ impl LockRequest {
             return Err(ClientError::Answered {
                 code: Code::InvalidArgument,
                 message,
+                reason: None,
             });
         }
         let report = |change| notify(LockEvent::Store(change));

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use lifecycle::Backoff;
+use model::reason::Reason;
 use store_api::errors;
-use store_api::verdict::KEY_POLICY_REFUSED;
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -123,9 +123,8 @@ pub(crate) fn is_transient(error: &ClientError) -> bool {
 
 /// Whether the store or a prefix is full, which has the same code as an overloaded server.
 pub fn is_full(error: &ClientError) -> bool {
-    matches!(error, ClientError::Answered { code: Code::ResourceExhausted, message }
-        if message.starts_with(errors::no_space().message())
-            || message.starts_with(KEY_POLICY_REFUSED))
+    matches!(error, ClientError::Answered { code: Code::ResourceExhausted, message, reason }
+        if *reason == Some(Reason::KeyPolicy) || errors::starts_with(message, errors::no_space))
 }
 
 #[cfg(test)]

@@ -233,8 +233,9 @@ impl Watcher {
                     Err(OpenError::Final(reason)) => return Err(WatchError::Canceled { reason }),
                 }
             }
-            let no_leader = errors::no_leader();
-            let is_leaderless = tried.iter().any(|it| it.reason == no_leader.message());
+            let is_leaderless = tried
+                .iter()
+                .any(|it| errors::is(&it.reason, errors::no_leader));
             if is_leaderless && self.needs_leader && self.accepts_leaderless {
                 self.needs_leader = false;
                 continue;

@@ -32,7 +32,7 @@ pub use mesh::peer::{KeyHash, PeerCertificate, ServerCheck, ServerRejection};
 pub use port::acceptor::Acceptor;
 pub use port::client_identity::ClientIdentity;
 pub use port::credentials::{CertificateStatus, Credentials, PortKind, RELOAD_INTERVAL};
-pub use port::dial_error::was_refused;
+pub use port::dial_error::{is_mismatch, was_refused};
 pub use port::dialer::{ClientStream, Dialer};
 pub use port::server_stream::ServerStream;
 #[doc(hidden)]

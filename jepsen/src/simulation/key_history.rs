@@ -266,6 +266,7 @@ impl HistoryClient {
             Err(ClientError::Answered {
                 code: Code::FailedPrecondition,
                 message,
+                ..
             }) => bail!("cannot restore revision {target}: {message}"),
             Err(_) => return Ok(()),
         };

@@ -130,7 +130,8 @@ fn a_team_changes_and_undoes_its_namespace_during_the_rollout_of_another() {
     assert_reports(
         shop.deploy("s4", "--confirm-within 1h --wait"),
         0,
-        "must wait",
+        // A command of 0.6 waits only after these words.
+        "this change must wait for the roll-out of version ",
     );
     assert_eq!(bank.rollout()["state"], "reverted");
     assert_eq!((shop.serving("s4"), bank.serving("b1")), (3, 3));

@@ -43,7 +43,8 @@ fn a_service_on_a_server_reaches_its_keys_and_nothing_else() {
     for index in 0..7 {
         expect("shop", &["put", &format!("{KEY}{index}"), &value], true, "");
     }
-    expect("shop", &["put", KEY, &value], false, "75% of the quota");
+    let reserved = "database space exceeded: services cannot write while 75% of the quota";
+    expect("shop", &["put", KEY, &value], false, reserved);
     expect("shop", &["put", KEY, "", "--ttl=1h"], false, "75%");
     mesh.apply("{kind: Service, name: added}");
     expect("shop", &["del", KEY, "--prefix"], true, "8 keys");

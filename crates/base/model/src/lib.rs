@@ -1,5 +1,5 @@
-//! Types shared by the store, gossip and proxy crates: identifiers, addresses, versions and
-//! reserved key prefixes. It also quotes words for a shell. This crate does no I/O.
+//! Types shared by the store, gossip and proxy crates: identifiers, addresses, versions, reasons
+//! and reserved key prefixes. It also quotes words for a shell. This crate does no I/O.
 
 mod address;
 mod certificates;
@@ -7,6 +7,7 @@ pub mod credential;
 mod egress;
 mod ids;
 mod printable;
+pub mod reason;
 mod reserved;
 mod resource_name;
 mod service_range;

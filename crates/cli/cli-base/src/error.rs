@@ -4,10 +4,10 @@ use std::io;
 
 use control_api::REFUSAL_PREFIX;
 use mesh_identity::DirectoryError;
+use model::reason::Reason;
 use proxy_syntax::Diagnostic;
 use serde::Serialize;
 use store_api::errors;
-use store_api::verdict::{DOCUMENT_REFUSED, KEY_POLICY_REFUSED};
 use store_client::{ClientError, WatchError};
 use tonic::Code;
 
@@ -156,6 +156,10 @@ pub struct CommandError {
     pub message: String,
     /// Details, one per line: the diagnostics of a rejected config.
     pub diagnostics: Vec<DiagnosticLine>,
+    /// The server's reason, if it gave one.
+    pub reason: Option<Reason>,
+    /// Whether the server denied the caller access.
+    pub is_denied: bool,
 }
 
 impl CommandError {
@@ -165,6 +169,8 @@ impl CommandError {
             kind,
             message: message.into(),
             diagnostics: Vec::new(),
+            reason: None,
+            is_denied: false,
         }
     }
 
@@ -190,29 +196,34 @@ impl CommandError {
 
     /// Like [`Self::invalid`], for diagnostics that are already formatted.
     pub fn invalid_lines(diagnostics: Vec<DiagnosticLine>) -> Self {
-        let message = "the config is not valid; nothing was sent".to_owned();
+        let message = "the config is not valid; nothing was sent";
         Self {
-            kind: ErrorKind::Refused,
-            message,
             diagnostics,
+            ..Self::new(ErrorKind::Refused, message)
         }
     }
 
     /// The leader rejected the config. `diagnostics` must not be empty.
     pub fn refused(diagnostics: Vec<DiagnosticLine>) -> Self {
         Self {
-            kind: ErrorKind::Refused,
-            message: "config refused; nothing was changed".into(),
             diagnostics,
+            ..Self::new(ErrorKind::Refused, "config refused; nothing was changed")
         }
     }
 }
 
 impl From<ClientError> for CommandError {
     fn from(error: ClientError) -> Self {
-        let message = error.to_string();
-        match error {
-            ClientError::Refused { message } => {
+        let (message, reason) = (error.to_string(), error.reason());
+        let is_denied = matches!(
+            error,
+            ClientError::Answered {
+                code: Code::PermissionDenied,
+                ..
+            }
+        );
+        let converted = match error {
+            ClientError::Refused { message, .. } => {
                 let text = message.strip_prefix(REFUSAL_PREFIX).unwrap_or(&message);
                 let lines = text.lines().map(str::trim);
                 Self::refused(lines.map(DiagnosticLine::from_text).collect())
@@ -221,13 +232,11 @@ impl From<ClientError> for CommandError {
             ClientError::OutcomeUnknown { .. } => Self::new(ErrorKind::OutcomeUnknown, message),
             ClientError::Unavailable { .. } => Self::new(ErrorKind::Unreachable, message),
             ClientError::BadEndpoint { .. } | ClientError::NoEndpoint => Self::usage(message),
-            ClientError::Answered { message, .. }
-                if message.starts_with(KEY_POLICY_REFUSED)
-                    || message.starts_with(DOCUMENT_REFUSED) =>
-            {
-                Self::new(ErrorKind::Refused, message.trim_start_matches("skein: "))
-            }
-            ClientError::Answered { code, message } => Self::failed(match code {
+            ClientError::Answered {
+                reason: Some(Reason::KeyPolicy | Reason::BreaksDocument),
+                ..
+            } => Self::new(ErrorKind::Refused, message.trim_start_matches("skein: ")),
+            ClientError::Answered { code, message, .. } => Self::failed(match code {
                 Code::Unimplemented => format!(
                     "the server is too old for this request, or does not offer it ({message}); \
                      check that it runs Skein 0.6 or later"
@@ -238,6 +247,11 @@ impl From<ClientError> for CommandError {
                     None => message.trim_start_matches("skein: ").to_owned(),
                 },
             }),
+        };
+        Self {
+            reason,
+            is_denied,
+            ..converted
         }
     }
 }
@@ -247,7 +261,7 @@ pub(crate) const PERMISSION_REMEDY: &str = "check `skein user get` and `skein ro
 
 /// Returns a remedy for etcd's auth errors, whose fixed texts have none.
 fn remedy(message: &str) -> Option<&'static str> {
-    let is = |known: fn() -> tonic::Status| known().message() == message;
+    let is = |known: fn() -> tonic::Status| errors::is(message, known);
     if is(errors::user_empty) {
         Some("authentication is enabled: specify a user with --user or SKEIN_USER")
     } else if is(errors::permission_denied) {
@@ -344,6 +358,7 @@ mod tests {
         let message = "skein: config refused: Listener edge: bind: bad; good\nCluster a: x: y; z";
         let error = CommandError::from(ClientError::Refused {
             message: message.into(),
+            must_wait: false,
         });
         assert_eq!(error.kind, ErrorKind::Refused);
         let texts: Vec<_> = error
@@ -355,6 +370,25 @@ mod tests {
             texts,
             ["Listener edge: bind: bad; good", "Cluster a: x: y; z"]
         );
+    }
+
+    #[test]
+    fn the_reason_decides_the_kind_and_the_text_does_not() {
+        let convert = |message: &str, reason| {
+            CommandError::from(ClientError::Answered {
+                code: Code::InvalidArgument,
+                message: message.into(),
+                reason,
+            })
+        };
+        for reason in [Reason::KeyPolicy, Reason::BreaksDocument] {
+            let error = convert("reworded", Some(reason));
+            assert_eq!(
+                (error.kind, error.reason),
+                (ErrorKind::Refused, Some(reason))
+            );
+        }
+        assert_eq!(convert("skein: KeyPolicy/a", None).kind, ErrorKind::Failed);
     }
 
     #[test]
@@ -386,6 +420,7 @@ mod tests {
             CommandError::from(ClientError::Answered {
                 code,
                 message: message.into(),
+                reason: None,
             })
         };
         let empty_key = rejected(Code::InvalidArgument, "etcdserver: key is not provided");

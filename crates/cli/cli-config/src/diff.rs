@@ -117,11 +117,7 @@ impl Diff {
         request.options.get_or_insert_default().dry_run = true;
         match changes::apply(session, &request).await {
             Ok(it) => Ok(Change::all_from_proto(it.result.unwrap_or_default().changes)?.pop()),
-            Err(it)
-                if it.kind == ErrorKind::Refused || it.message.contains("permission denied") =>
-            {
-                Ok(None)
-            }
+            Err(it) if it.kind == ErrorKind::Refused || it.is_denied => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -57,12 +57,11 @@ impl Documents {
         if diagnostics.is_empty() {
             return Ok(());
         }
+        let message = "--prune would delete what a skipped file defines; nothing was changed; if \
+                       that is intended, move the file out of the directory";
         Err(CommandError {
-            kind: ErrorKind::Refused,
-            message: "--prune would delete what a skipped file defines; nothing was changed; if \
-                      that is intended, move the file out of the directory"
-                .to_owned(),
             diagnostics,
+            ..CommandError::new(ErrorKind::Refused, message)
         })
     }
 

@@ -164,10 +164,10 @@ impl<'a> Edits<'a> {
         let plan = changes::apply(session, &dry_run).await?.result;
         let conflicts = self.conflicts(shown, &read(session).await?);
         if !conflicts.is_empty() {
+            let message = "the edit would overwrite another change; nothing was changed";
             return Err(CommandError {
-                kind: ErrorKind::Refused,
-                message: "the edit would overwrite another change; nothing was changed".into(),
                 diagnostics: conflicts,
+                ..CommandError::new(ErrorKind::Refused, message)
             });
         }
         let options = request.options.get_or_insert_default();

@@ -13,7 +13,7 @@ use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::Output;
 use cli_observe::status::state_label;
 use control_api::v1;
-use mesh_report::FILES_ROOT_PREFIX;
+use model::reason::{ConfigReason, is_store_failure};
 use proxy_config::DEFAULT_NAMESPACE;
 use serde::Serialize;
 
@@ -29,8 +29,6 @@ const BLOCKED_WAIT: Duration = Duration::from_secs(5);
 
 /// What a node names as the refused resource when it is pinned or has quarantined a version.
 const WHOLE_CONFIG: &str = "config";
-/// How the texts of `StoreState::stop_reason` start.
-const STORE_FAILURES: [&str; 2] = ["the store cannot be opened", "the store stopped"];
 
 /// The `--wait` option.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
@@ -152,12 +150,12 @@ pub(crate) async fn wait(
 }
 
 fn rejection(config_revision: u64, diagnostics: Vec<DiagnosticLine>) -> CommandError {
+    let message = format!(
+        "config revision {config_revision} was committed, but not every node could apply it"
+    );
     CommandError {
-        kind: ErrorKind::NotApplied,
-        message: format!(
-            "config revision {config_revision} was committed, but not every node could apply it"
-        ),
         diagnostics,
+        ..CommandError::new(ErrorKind::NotApplied, message)
     }
 }
 
@@ -192,10 +190,18 @@ fn has_files(change: &Change) -> bool {
 fn unusable_roots(status: &v1::StatusResponse, config_revision: u64) -> Vec<DiagnosticLine> {
     let mut lines = Vec::new();
     for node in &status.nodes {
-        let refused = node.refused.iter().map(|it| (&it.resource, &it.fault));
-        let warnings = node.warnings.iter().map(|it| (&it.about, &it.fault));
-        for (resource, error) in refused.chain(warnings) {
-            if node.config_revision >= config_revision && error.starts_with(FILES_ROOT_PREFIX) {
+        let refused = node
+            .refused
+            .iter()
+            .filter(|it| reason(it) == ConfigReason::FilesRoot);
+        let refused = refused.map(|it| (&it.resource, &it.fault));
+        // A node warns about a virtual host only for its roots.
+        let warnings = node
+            .warnings
+            .iter()
+            .filter(|it| it.about.starts_with("VirtualHost/"));
+        for (resource, error) in refused.chain(warnings.map(|it| (&it.about, &it.fault))) {
+            if node.config_revision >= config_revision {
                 let text = format!("{}: {resource}: {error}", node.name);
                 lines.push(DiagnosticLine::from_text(text));
             }
@@ -267,20 +273,24 @@ fn progress(status: &v1::StatusResponse, config_revision: u64) -> Progress {
     }
 }
 
-/// Whether the node has a failed store, is pinned, or has quarantined this revision. The status has
-/// these only as text.
+/// Whether the node has a failed store, is pinned, or has quarantined this revision.
 fn is_blocked(node: &v1::NodeStatus, config_revision: u64) -> bool {
-    let quarantined = format!("version {config_revision} is quarantined");
+    let blocking = [
+        ConfigReason::Pinned,
+        ConfigReason::Quarantined(config_revision),
+    ];
     let mut holds = node.refused.iter().filter(|it| it.resource == WHOLE_CONFIG);
-    has_failed_store(node)
-        || holds.any(|it| it.fault.starts_with("pinned") || it.fault.starts_with(&quarantined))
+    has_failed_store(node) || holds.any(|it| blocking.contains(&reason(it)))
+}
+
+fn reason(refusal: &v1::Refusal) -> ConfigReason {
+    ConfigReason::decode(&refusal.reason, refusal.failed_version, &refusal.fault)
 }
 
 /// A node that is opening its store or rejoining also has no role, and may report other errors.
 fn has_failed_store(node: &v1::NodeStatus) -> bool {
-    STORE_FAILURES
-        .iter()
-        .any(|it| node.store_fault.starts_with(it))
+    node.store_failed
+        .unwrap_or_else(|| is_store_failure(&node.store_fault))
 }
 
 fn why_behind(node: &v1::NodeStatus) -> String {
@@ -367,6 +377,7 @@ mod tests {
         pinned.refused.push(v1::Refusal {
             resource: "config".into(),
             fault: "pinned".into(),
+            ..Default::default()
         });
         assert_eq!(why_behind(&pinned), "a is REFUSED at 3: pinned");
     }
@@ -376,6 +387,7 @@ mod tests {
         let refusal = v1::Refusal {
             resource: "Cluster/a".into(),
             fault: "bad; fix it".into(),
+            ..Default::default()
         };
         let refusing = v1::NodeStatus {
             refused: vec![refusal],
@@ -395,6 +407,7 @@ mod tests {
             refused: vec![v1::Refusal {
                 resource: "config".into(),
                 fault: fault.into(),
+                ..Default::default()
             }],
             ..node("a", v1::ConfigState::Refused, 3)
         };
@@ -415,7 +428,21 @@ mod tests {
             progress_of(vec![rejoining]),
             Progress::Waiting { .. }
         ));
+        let coded = |reason: ConfigReason| {
+            let mut node = held("reworded");
+            node.refused[0].reason = reason.code().into();
+            node.refused[0].failed_version = reason.failed_version().unwrap_or_default();
+            node
+        };
+        let failed = v1::NodeStatus {
+            store_failed: Some(true),
+            ..node("a", v1::ConfigState::Stale, 3)
+        };
         for blocked in [
+            coded(ConfigReason::Pinned),
+            coded(ConfigReason::Quarantined(5)),
+            failed,
+            // From 0.6.
             held("pinned to version 3"),
             held("version 5 is quarantined"),
             without_store,
@@ -424,7 +451,10 @@ mod tests {
             assert!(matches!(progress_of(beside(4)), Progress::Waiting { .. }));
             assert!(matches!(progress_of(beside(5)), Progress::Blocked(_)));
         }
-        let earlier = vec![held("version 4 is quarantined")];
+        let earlier = vec![
+            held("version 4 is quarantined"),
+            coded(ConfigReason::Quarantined(4)),
+        ];
         assert!(matches!(progress_of(earlier), Progress::Waiting { .. }));
     }
 }

@@ -1,11 +1,13 @@
 //! `skein ui`: serves the dashboard on loopback, and queries the mesh with the user's credentials.
 
+mod access;
 mod browser;
 mod calls;
 mod display;
 mod edit;
 mod keys;
 mod listing;
+mod secrets;
 mod server;
 mod store;
 mod summary;
@@ -53,19 +55,22 @@ impl MeshCommand for Ui {
         // `skein demo` runs this command.
         #[cfg(target_os = "linux")]
         cli_base::parent::exit_with_parent();
-        let mut first = ViewQuery {
-            view: "overview".to_owned(),
-            parameters: Vec::new(),
-        };
+        // A missing login or an unreachable mesh is reported here, not in the browser. A lost quorum
+        // is not an error, because most pages work without one.
         let mut page = String::new();
         if let Some(prefix) = &self.keys {
-            first.view = routes::KEYS.to_owned();
-            first.parameters.push(("prefix".to_owned(), prefix.clone()));
+            let checked = access::check_readable(session.store(), prefix).await;
+            checked.map_err(keys::with_remedy)?;
             page = format!("{}?prefix=", routes::KEYS);
             page.extend(form_urlencoded::byte_serialize(prefix.as_bytes()));
+        } else {
+            let overview = ViewQuery {
+                view: "overview".to_owned(),
+                parameters: Vec::new(),
+            };
+            query(session, overview, self.edit).await?;
         }
-        // A missing login or an unreachable mesh is reported here, not in the browser.
-        query(session, first, self.edit).await?;
+        let access = Box::pin(access::Access::probe(session, self.keys.as_deref())).await;
 
         let port = self.port.unwrap_or(0);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
@@ -89,8 +94,7 @@ impl MeshCommand for Ui {
             if let Some(Err(error)) = &opened {
                 output.note(&format!("failed to start a browser: {error}; open the URL"));
             }
-            let view =
-                async |request| response(session, query(session, request, self.edit).await).await;
+            let view = async |request| Box::pin(respond(session, request, self.edit)).await;
             let editor = self.edit.then(edit::Editor::default);
             let edit = async |body: Bytes| match &editor {
                 Some(editor) => {
@@ -102,7 +106,7 @@ impl MeshCommand for Ui {
                     "the dashboard is read-only; start it with `skein ui --edit`",
                 ),
             };
-            server::serve(listener, &token, view, edit).await;
+            server::serve(listener, &token, &access, view, edit).await;
             Ok(())
         };
         tokio::select! {
@@ -111,6 +115,16 @@ impl MeshCommand for Ui {
             signal = lifecycle::terminate_signal() => Ok(signal.map(drop)?),
             result = serving => result,
         }
+    }
+}
+
+async fn respond(session: &Session, request: ViewQuery, can_edit: bool) -> hyper::Response<Bytes> {
+    if request.view != keys::DOWNLOAD {
+        return response(session, query(session, request, can_edit).await).await;
+    }
+    match keys::download(session.store(), request.parameters).await {
+        Ok(value) => routes::download_response(value),
+        Err(error) => response(session, Err(error)).await,
     }
 }
 
@@ -136,6 +150,7 @@ async fn response(session: &Session, result: Result<Bytes, ClientError>) -> hype
         Err(ClientError::Answered {
             code: Code::PermissionDenied,
             message,
+            ..
         }) => routes::denied("/ui/api/", &unprefixed(&message)),
         Err(error) => routes::view_response(Err(view_error(session, error).await)),
         Ok(json) => routes::view_response(Ok(json)),
@@ -149,14 +164,15 @@ fn unprefixed(message: &str) -> String {
 async fn view_error(session: &Session, error: ClientError) -> ViewError {
     match error {
         ClientError::NotFound { message } => ViewError::NotFound(unprefixed(&message)),
-        ClientError::Refused { message }
+        ClientError::Refused { message, .. }
         | ClientError::Answered {
             code: Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange,
             message,
+            ..
         } => ViewError::Invalid(unprefixed(&message)),
         other => {
             let mut error = CommandError::from(other);
-            quorum::explain(session.store(), &mut error).await;
+            quorum::explain_in(session, &mut error).await;
             ViewError::Unavailable(error.message)
         }
     }

@@ -17,15 +17,7 @@ use proxy_config::check_registration;
 use serde::Serialize;
 use store_api::etcdserverpb::PutRequest;
 use store_client::outage::{is_full, retry};
-use store_client::{Client, ClientError, Lease, Tried};
-
-/// Parts of the errors of a TLS handshake that no retry can fix.
-const TLS_MISMATCHES: [&str; 4] = [
-    "the port speaks ",
-    "TLS handshake rejected",
-    "signed by a CA that is not trusted",
-    "certificate is not valid for",
-];
+use store_client::{Client, ClientError, Lease};
 
 /// The pause between attempts while the store is full.
 const FULL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
@@ -152,7 +144,7 @@ impl MeshCommand for Register {
         let mut terminated = pin!(lifecycle::terminate_signal());
         let first_attempt = || async {
             match register().await {
-                Err(error) if is_tls_mismatch(&error) => Ok(Err(error)),
+                Err(error) if error.is_tls_mismatch() => Ok(Err(error)),
                 result => result.map(Ok),
             }
         };
@@ -214,13 +206,6 @@ where
 
 fn failed_to_listen(error: io::Error) -> CommandError {
     CommandError::failed(format!("failed to listen for signals: {error}"))
-}
-
-/// Whether every endpoint is up, but needs other TLS settings. The client counts that as an outage,
-/// and gives the cause only as text.
-fn is_tls_mismatch(error: &ClientError) -> bool {
-    let is_mismatch = |it: &Tried| TLS_MISMATCHES.iter().any(|text| it.reason.contains(text));
-    matches!(error, ClientError::Unavailable { tried } if tried.iter().all(is_mismatch) && !tried.is_empty())
 }
 
 async fn put_with_lease(

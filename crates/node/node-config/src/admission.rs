@@ -96,7 +96,7 @@ impl ConfigAdmission {
         let Prepared { command, branches } = self.validate(image, command, request)?;
         let mut must_wait = None;
         let is_version = match recording.history(&command, &branches) {
-            Err(refusal) if refusal.message.starts_with(control_api::MUST_WAIT) => {
+            Err(refusal) if refusal.must_wait => {
                 must_wait = Some(refusal.message);
                 true
             }
@@ -487,9 +487,7 @@ fn refusal_for(errors: &[Diagnostic]) -> AdmissionError {
 }
 
 fn refusal(message: &str) -> AdmissionError {
-    AdmissionError {
-        message: message.to_owned(),
-    }
+    AdmissionError::new(message.to_owned())
 }
 
 #[cfg(test)]

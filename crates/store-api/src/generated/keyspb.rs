@@ -198,6 +198,13 @@ pub struct CheckResponse {
     /// read. Empty if there is a refusal.
     #[prost(string, repeated, tag = "2")]
     pub unchecked_sizes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The caller may not write all of the keys. This is not a refusal, so that a reader can test a
+    /// change. Since 0.7.
+    #[prost(bool, tag = "3")]
+    pub is_denied: bool,
+    /// The `skein-refusal` metadata of Commit's error, or empty.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeRequest {
@@ -212,6 +219,9 @@ pub struct DescribeResponse {
     /// Whether any of the keys belong to a Service.
     #[prost(bool, tag = "2")]
     pub has_service: bool,
+    /// The caller may write no key that starts with the prefix.
+    #[prost(bool, tag = "3")]
+    pub is_read_only: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AnnotatedHistory {
@@ -280,7 +290,7 @@ pub struct EraseResponse {
 pub struct SearchRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub prefix: ::prost::bytes::Bytes,
-    /// ASCII letters match in either case.
+    /// Letters match in either case. A server of 0.6 does that only for ASCII.
     #[prost(string, tag = "2")]
     pub text: ::prost::alloc::string::String,
     /// The default and the maximum are 1,000.
@@ -747,7 +757,7 @@ pub mod previews_server {
     /// Since 0.6.
     pub trait Previews: Send + Sync + 'static {
         /// Checks a commit against the limits and the KeyPolicies, and writes nothing. The caller must be
-        /// allowed to read the keys. The revisions, the quota and the permission to write are not checked.
+        /// allowed to read the keys. The revisions and the quota are not checked.
         fn check(
             &self,
             request: tonic::Request<super::CommitRequest>,
@@ -916,7 +926,7 @@ pub mod previews_client {
             self
         }
         /// Checks a commit against the limits and the KeyPolicies, and writes nothing. The caller must be
-        /// allowed to read the keys. The revisions, the quota and the permission to write are not checked.
+        /// allowed to read the keys. The revisions and the quota are not checked.
         pub async fn check(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitRequest>,

@@ -774,6 +774,9 @@ pub struct Failure {
     /// HOST:PORT of that leader's peer port.
     #[prost(string, tag = "5")]
     pub leader_peer_addr: ::prost::alloc::string::String,
+    /// The error's `skein-refusal` metadata, or empty.
+    #[prost(string, tag = "6")]
+    pub reason: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `Failure`.
 pub mod failure {

@@ -6,7 +6,9 @@
 
 use std::time::Duration;
 
-use store_api::write_id::{self, WriteId};
+use model::reason::Reason;
+use store_api::verdict::reason_of;
+use store_api::write_id::WriteId;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Code, Status};
 
@@ -178,7 +180,7 @@ impl<'a> Write<'a> {
             reason: reason(status),
         };
         if self.unsettled.is_some() {
-            if status.message() == write_id::cancelled().message() {
+            if reason_of(status) == Some(Reason::WriteCancelled) {
                 self.unsettled = None;
                 self.probe_timeout = self.probe_timeout.saturating_mul(2);
                 endpoints.prefer(index);
@@ -192,7 +194,7 @@ impl<'a> Write<'a> {
         match classify_write_failure(status) {
             WriteFailure::TryNextEndpoint => Next::Skip,
             // The id was new, so its position was out of date.
-            WriteFailure::Final if status.message() == write_id::expired().message() => {
+            WriteFailure::Final if reason_of(status) == Some(Reason::IdExpired) => {
                 // The second time, the write takes longer than a busy store remembers, so it goes without.
                 self.uses_ids = !std::mem::replace(&mut self.has_expired, true);
                 endpoints.prefer_next(index);

@@ -156,7 +156,13 @@ async fn an_admission_error_is_final_and_keeps_its_message() {
     let other = Fake::store(Behaviour::Respond);
     let client = client_on_first(&[refuses.address, other.address], DEADLINE).await;
     let error = client.put(put()).await.expect_err("refused");
-    assert_eq!(error, ClientError::Refused { message });
+    assert_eq!(
+        error,
+        ClientError::Refused {
+            message,
+            must_wait: false
+        }
+    );
     assert_eq!(other.calls(), 0);
 }
 
@@ -170,7 +176,8 @@ async fn server_errors_are_not_treated_as_endpoint_failures() {
         error,
         ClientError::Answered {
             code: Code::OutOfRange,
-            message
+            message,
+            reason: None
         }
     );
 

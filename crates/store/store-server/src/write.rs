@@ -18,7 +18,8 @@ pub(crate) mod reserved;
 use std::sync::Arc;
 use std::time::Duration;
 
-use store_api::verdict::Proposed;
+use model::reason::Reason;
+use store_api::verdict::{Proposed, reason_of};
 use store_api::{errors, write_id};
 use store_mvcc::{Caller, Command, Image, Outcome, Proposal, ProposalId, touches_config};
 use store_raft::{Leader, ProposeError, RaftStatus, ReadError, Role, Store, validate_proposal};
@@ -41,7 +42,7 @@ use crate::request::response::{WriteOutcome, command_error};
 use crate::write::admission::Admission;
 use crate::write::admission_queue::AdmissionQueue;
 use crate::write::key_owners::KeyOwners;
-use crate::write::key_policies::{AUTHOR_REQUIRED, KeyPolicies, check_author, lacks_author};
+use crate::write::key_policies::{KeyPolicies, check_author, lacks_author};
 use crate::write::quota::{LeaseId, Quota};
 use crate::write::reserved::{Route, check_compares, route};
 
@@ -296,7 +297,8 @@ impl Writer {
                 Ok(outcome) => return Ok(outcome),
                 // This node has not applied the policy yet.
                 Err(WriteError::Final(status))
-                    if proposal.author.is_none() && status.message() == AUTHOR_REQUIRED =>
+                    if proposal.author.is_none()
+                        && reason_of(&status) == Some(Reason::AuthorRequired) =>
                 {
                     self.inner.policies.set_author(proposal, write.call);
                     continue;

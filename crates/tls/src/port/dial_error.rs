@@ -1,5 +1,8 @@
 //! Rewrites the TLS errors of outgoing connections to name the likely cause and the setting to
 //! change. Unrecognized errors pass through unchanged.
+//!
+//! A rejection arrives in the first read, and h2 keeps only the text of such an error. So this module
+//! also classifies its texts, by the constants from which it builds them.
 
 use std::io;
 
@@ -10,6 +13,17 @@ use crate::mesh::peer::ServerRejection;
 
 /// The prefix of every error in which the server rejected this client's certificate.
 const REFUSED: &str = "TLS handshake rejected: ";
+
+/// Parts of the other errors that only different settings can fix.
+const OTHER_PROTOCOL: &str = "the port speaks ";
+const UNTRUSTED: &str = "signed by a CA that is not trusted";
+const OTHER_NAME: &str = "certificate is not valid for";
+
+/// Whether an error message means that the server is up, but needs other TLS settings.
+pub fn is_mismatch(reason: &str) -> bool {
+    let parts = [REFUSED, OTHER_PROTOCOL, UNTRUSTED, OTHER_NAME];
+    parts.into_iter().any(|it| reason.contains(it))
+}
 
 /// Whether an error message means that the server rejected the client during the handshake, and so
 /// never read the request.
@@ -57,7 +71,7 @@ impl DialTarget {
     /// The error for a plaintext connection that received a TLS alert.
     pub(crate) fn unexpected_tls(&self) -> io::Error {
         let Self { authority, .. } = self;
-        let text = format!("the port speaks TLS: use https://{authority}");
+        let text = format!("{OTHER_PROTOCOL}TLS: use https://{authority}");
         io::Error::new(io::ErrorKind::InvalidData, text)
     }
 
@@ -73,7 +87,7 @@ impl DialTarget {
         }
         match error {
             rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-                format!("the port speaks plain text, not TLS: use http://{authority}")
+                format!("{OTHER_PROTOCOL}plain text, not TLS: use http://{authority}")
             }
             rustls::Error::InvalidCertificate(cause) => self.describe_certificate_error(cause),
             rustls::Error::AlertReceived(alert) => match alert {
@@ -117,14 +131,13 @@ impl DialTarget {
         } = self;
         match cause {
             Why::UnknownIssuer => format!(
-                "the certificate of {authority} is signed by a CA that is not trusted; set its \
-                 CA with {ca_setting}"
+                "the certificate of {authority} is {UNTRUSTED}; set its CA with {ca_setting}"
             ),
             Why::Expired | Why::ExpiredContext { .. } => {
                 format!("the certificate of {authority} has expired; renew it on that server")
             }
             Why::NotValidForNameContext { presented, .. } => format!(
-                "the server's certificate is not valid for {authority}, only for {}; connect by \
+                "the server's {OTHER_NAME} {authority}, only for {}; connect by \
                  one of those names, or issue a certificate for this one",
                 presented.join(", ")
             ),
@@ -137,9 +150,10 @@ impl DialTarget {
 fn describe_in_mesh(error: &rustls::Error) -> Option<String> {
     Some(match error {
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "the port speaks plain text, so it is not that of a mesh with the built-in CA; check \
-             the address"
-                .to_owned()
+            format!(
+                "{OTHER_PROTOCOL}plain text, so it is not that of a mesh with the built-in CA; check \
+                 the address"
+            )
         }
         rustls::Error::AlertReceived(AlertDescription::CertificateExpired) => format!(
             "{REFUSED}by the server's clock, this machine's certificate has expired or is not \
@@ -191,6 +205,9 @@ mod tests {
         }
         assert!(!was_refused(&alert(AlertDescription::InternalError)));
         assert!(!was_refused(&explained("connection reset")));
+        assert!(!is_mismatch(&explained("connection reset")));
+        assert!(!is_mismatch(&alert(AlertDescription::InternalError)));
+        assert!(is_mismatch(&alert(AlertDescription::UnknownCA)));
         let issuer = rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
         let text = explained(issuer);
         assert!(!was_refused(&text) && text.contains("--cacert"), "{text}");

@@ -1,6 +1,7 @@
 //! Typed calls of `keyspb.Keys`: the history of applications' keys, and the store's usage.
 
 use bytes::Bytes;
+use model::reason::{self, Reason};
 use store_api::errors;
 use store_api::etcdserverpb::kv_client::KvClient;
 use store_api::etcdserverpb::{PutRequest, PutResponse, TxnRequest, TxnResponse};
@@ -39,12 +40,11 @@ pub async fn describe(store: &Client, prefix: &[u8]) -> Result<DescribeResponse,
     Box::pin(store.read(call)).await
 }
 
-/// A server of 0.6 declares nothing. It denies a viewer or a Service every method that it does not
-/// know, but not with the error that etcd has for a key.
+/// A server of 0.6 declares nothing.
 fn is_unknown_method(status: &Status) -> bool {
     match status.code() {
         Code::Unimplemented => true,
-        Code::PermissionDenied => status.message().starts_with("skein: permission denied"),
+        Code::PermissionDenied => reason::is_unknown_method(status.message()),
         _ => false,
     }
 }
@@ -153,7 +153,7 @@ pub enum Prediction {
     /// It passes every check.
     Accepted,
     /// It would fail with this error.
-    Refused(String),
+    Refused(CommandError),
     /// Not every check could run, as this warning explains.
     Unchecked(String),
 }
@@ -174,7 +174,10 @@ pub async fn predict(store: &Client, request: &CommitRequest) -> Result<Predicti
     let response = Box::pin(store.read(call)).await?.into_inner();
     if !response.refusal.is_empty() {
         let message = response.refusal.trim_start_matches("skein: ");
-        return Ok(Prediction::Refused(message.to_owned()));
+        return Ok(Prediction::Refused(CommandError {
+            reason: Reason::decode(&response.reason, &response.refusal),
+            ..CommandError::new(ErrorKind::Refused, message)
+        }));
     }
     if response.unchecked_sizes.is_empty() {
         return Ok(Prediction::Accepted);
@@ -217,7 +220,8 @@ pub(super) async fn explain_full_store(store: &Client, error: &mut CommandError)
             largest.join(", ")
         );
     }
-    if !error.message.contains("--quota") {
+    // That error has the remedy already.
+    if error.reason != Some(Reason::QuotaReserved) {
         error.message += "; delete keys, or raise --quota on every server";
     }
 }
@@ -245,8 +249,8 @@ fn changes(channel: CallChannel) -> KeyChangesClient<CallChannel> {
 pub fn classify(error: ClientError) -> CommandError {
     let is_refusal = matches!(
         &error,
-        ClientError::Answered { code: Code::FailedPrecondition | Code::InvalidArgument, message }
-            if message.starts_with("skein: ")
+        ClientError::Answered { code: Code::FailedPrecondition | Code::InvalidArgument, message, .. }
+            if errors::cause(message).is_none()
     );
     let mut error = CommandError::from(error);
     if is_refusal {

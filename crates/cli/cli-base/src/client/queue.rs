@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use control_api::change::{ActiveRequest, HistoryRequest, Origin, Version};
-use control_api::{MUST_WAIT, QUEUE_KEY, v1};
+use control_api::{QUEUE_KEY, v1};
+use model::reason::Reason;
 use store_api::etcdserverpb::LeaseGrantRequest;
 use store_client::ClientError;
 use tonic::{Request, Status};
@@ -168,7 +169,7 @@ pub async fn when_free<T>(
             Err(refusal) => refusal,
         };
         let cause = refusal.diagnostics.first().map(|it| &it.text);
-        let Some(cause) = cause.filter(|it| it.starts_with(MUST_WAIT)) else {
+        let Some(cause) = cause.filter(|_| refusal.reason == Some(Reason::RolloutActive)) else {
             return Err(refusal);
         };
         output.note(&format!(

@@ -9,9 +9,11 @@ use control_api::report::views_client::ViewsClient;
 use control_api::report::{Parameter, QueryRequest};
 use mesh_report::view::{Origin, ViewName};
 use serde::de::DeserializeOwned;
+use store_api::errors;
 use store_client::{CallChannel, ClientError};
 use tonic::Code;
 
+use crate::client::cut_off;
 use crate::client::session::Session;
 use crate::error::CommandError;
 use crate::output::Output;
@@ -59,7 +61,9 @@ pub async fn fetch(session: &Session, request: &QueryRequest) -> Result<Bytes, C
         let mut client = ViewsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         async move { Ok(client.query(request).await?.into_inner().json) }
     };
-    session.store().read(call).await
+    let json: Bytes = session.store().read(call).await?;
+    let corrected = Box::pin(cut_off::correct_view(session, &request.view, &json)).await;
+    Ok(corrected.unwrap_or(json))
 }
 
 /// One line for each node whose report a view lacks, and one for a lost quorum.
@@ -100,7 +104,8 @@ fn query_error(error: ClientError) -> CommandError {
         ClientError::Answered {
             code: Code::InvalidArgument,
             message,
-        } if !message.starts_with("etcdserver:") => CommandError::usage(bare(&message)),
+            ..
+        } if errors::cause(&message).is_none() => CommandError::usage(bare(&message)),
         other => other.into(),
     }
 }

@@ -27,5 +27,6 @@ pub(super) fn invalid(message: impl Into<String>) -> ClientError {
     ClientError::Answered {
         code: Code::InvalidArgument,
         message: message.into(),
+        reason: None,
     }
 }

@@ -21,8 +21,9 @@ use store_api::keyspb::{CommitRequest, Content, PlanRestoreRequest, Selection, W
 use store_api::mvccpb::KeyValue;
 use store_client::{Client, ClientError};
 
+use super::access;
 use super::calls::{self, invalid};
-use super::display::{Differ, check_writable, editable_text};
+use super::display::{Differ, check_writable, editable_text, has_outer_space, label};
 use super::listing::NAME_BYTES_MAX;
 
 /// Older previews can no longer be committed.
@@ -98,10 +99,15 @@ impl Editor {
                 return Ok(json!({ "revision": revision }).to_string().into());
             }
         };
+        if !access::may_write(store, plan.commit.writes.iter().map(|it| &it.key)).await {
+            return Err(invalid(
+                "your login may not write every key that this changes; use a login that may",
+            ));
+        }
         let prediction = predict(store, &plan.commit).await;
         match prediction.unwrap_or_else(Prediction::unknown) {
             Prediction::Accepted => {}
-            Prediction::Refused(message) => return Err(invalid(message)),
+            Prediction::Refused(error) => return Err(invalid(error.message)),
             Prediction::Unchecked(warning) => {
                 let earlier = plan.warning.map(|it| it + " ").unwrap_or_default();
                 plan.warning = Some(format!("{earlier}Note that {warning}."));
@@ -122,6 +128,7 @@ impl Editor {
             "deletes": writes.iter().filter(|write| write.value.is_none()).count(),
             "changes": Value::from_iter(changes),
             "warning": plan.warning,
+            "overwrites": plan.overwrites,
         });
         let mut previews = self.0.borrow_mut();
         if previews.len() >= PREVIEWS_MAX {
@@ -146,6 +153,8 @@ struct Plan {
     /// For each write, what the key holds now.
     current: Vec<Content>,
     warning: Option<String>,
+    /// Whether it replaces a change that the user had not seen.
+    overwrites: bool,
 }
 
 impl Plan {
@@ -156,6 +165,7 @@ impl Plan {
             commit,
             current: vec![content(current)],
             warning: None,
+            overwrites: false,
         }
     }
 }
@@ -177,6 +187,10 @@ async fn plan_create(store: &Client, key: String, text: String) -> Result<Plan, 
             "the name is too long to open here; use `skein put`",
         ));
     }
+    let warning = key.split('/').any(has_outer_space).then(|| {
+        let name = label(key.as_bytes());
+        format!("A part of the name starts or ends with white space: `{name}`.")
+    });
     let kv = KeyValue {
         key: key.into(),
         ..Default::default()
@@ -193,7 +207,10 @@ async fn plan_create(store: &Client, key: String, text: String) -> Result<Plan, 
         // The commit fails if the key exists by then.
         mod_revision: 0,
     };
-    Ok(Plan::single(write, None))
+    Ok(Plan {
+        warning,
+        ..Plan::single(write, None)
+    })
 }
 
 async fn plan_delete(store: &Client, key: Bytes, mod_revision: i64) -> Result<Plan, ClientError> {
@@ -227,7 +244,8 @@ async fn plan_edit(
     if kv.value.contains(&b'\r') {
         text = text.replace("\r\n", "\n").replace('\n', "\r\n");
     }
-    let warning = (kv.mod_revision != mod_revision).then(|| {
+    let overwrites = kv.mod_revision != mod_revision;
+    let warning = overwrites.then(|| {
         format!(
             "The key was changed at revision {}, after you opened it. Your text replaces that change.",
             kv.mod_revision
@@ -245,6 +263,7 @@ async fn plan_edit(
         commit,
         current: vec![content(Some(kv.value))],
         warning,
+        overwrites,
     })
 }
 
@@ -269,6 +288,7 @@ async fn plan_restore(
         commit: plan.commit.unwrap_or_default(),
         current: plan.current,
         warning,
+        overwrites: false,
     })
 }
 

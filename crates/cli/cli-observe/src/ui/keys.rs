@@ -9,6 +9,7 @@ use cli_base::client::keys::annotated_history;
 use cli_base::client::session::Session;
 use cli_base::output::escape;
 use serde_json::{Value, json};
+use store_api::errors;
 use store_api::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
 use store_api::keyspb::{HistoryRequest, SearchRequest, Selection};
 use store_api::mvccpb::KeyValue;
@@ -18,8 +19,10 @@ use tonic::Code;
 use super::calls::{self, invalid};
 use super::display::{Differ, check_writable, editable_text, name, origin, value};
 use super::listing::{Kind, Listing, NAME_BYTES_MAX, Row};
-use super::summary;
+use super::{access, summary};
 
+/// The view that returns the bytes of a value.
+pub(super) const DOWNLOAD: &str = "download";
 /// The length of a page of matches, and of changes.
 const MATCHES_MAX: usize = 100;
 const CHANGES_MAX: u32 = 50;
@@ -38,16 +41,12 @@ pub(super) async fn view(
     let query = Query::parse(parameters).map_err(invalid)?;
     let is_prefix = query.key.is_empty();
     let path = if is_prefix { &query.prefix } else { &query.key };
+    let selection = Selection {
+        key: path.clone(),
+        prefix: is_prefix,
+    };
     let result = if query.is_history {
-        history(
-            store,
-            &query,
-            Selection {
-                key: path.clone(),
-                prefix: is_prefix,
-            },
-        )
-        .await
+        history(store, &query, selection.clone()).await
     } else if !is_prefix {
         show(store, &query, can_edit).await
     } else if query.search.is_empty() {
@@ -56,6 +55,11 @@ pub(super) async fn view(
         search(store, &query).await
     };
     let mut view = result.map_err(with_remedy)?;
+    // A key has its own `can_delete`, and the matches of a search have no actions.
+    let has_actions = query.is_history || (is_prefix && query.search.is_empty());
+    let is_read_only =
+        can_edit && has_actions && !access::may_write_within(store, &selection).await;
+    view["is_read_only"] = json!(is_read_only);
     let ends = (1..path.len()).filter(|&end| path[end - 1] == b'/');
     let ends = ends
         .take(PARENTS_MAX)
@@ -70,6 +74,18 @@ pub(super) async fn view(
     view["mesh"] = json!(session.mesh().name);
     view["origin"] = json!(origin());
     Ok(view.to_string().into())
+}
+
+/// Returns the whole value of a key.
+pub(super) async fn download(
+    store: &Client,
+    parameters: Vec<(String, String)>,
+) -> Result<Bytes, ClientError> {
+    let query = Query {
+        with_value: true,
+        ..Query::parse(parameters).map_err(invalid)?
+    };
+    Ok(read(store, &query).await.map_err(with_remedy)?.value)
 }
 
 #[derive(Default)]
@@ -123,12 +139,13 @@ impl Query {
     }
 }
 
-fn with_remedy(mut error: ClientError) -> ClientError {
+pub(super) fn with_remedy(mut error: ClientError) -> ClientError {
     if let ClientError::Answered {
         code: Code::PermissionDenied,
         message,
+        ..
     } = &mut error
-        && message.starts_with("etcdserver:")
+        && errors::cause(message).is_some()
     {
         *message += "; choose a key or a whole prefix that your roles may read";
     }
@@ -170,7 +187,7 @@ async fn list(store: &Client, query: &Query) -> Result<Value, ClientError> {
         let keys = (listing.rows.iter().zip(&mut rows))
             .filter(|(row, _)| matches!(row.kind, Kind::Key(_)))
             .map(|(row, json)| (row.name.clone(), json));
-        summary::add(store, keys.collect()).await;
+        summary::add(store, keys.collect(), "").await;
     }
     Ok(json!({ "listing": {
         "count": count,
@@ -186,7 +203,8 @@ async fn search(store: &Client, query: &Query) -> Result<Value, ClientError> {
         let request = SearchRequest {
             prefix: query.prefix.clone(),
             text: query.search.clone(),
-            limit: (MATCHES_MAX - rows.len()) as u32,
+            // Only a further match shows that there is a next page.
+            limit: (MATCHES_MAX + 1 - rows.len()) as u32,
             last_key,
         };
         let page = calls::read(store, request, |mut keys, request| async move {
@@ -211,14 +229,19 @@ async fn search(store: &Client, query: &Query) -> Result<Value, ClientError> {
         }));
         names.extend(page.matches.into_iter().map(|found| found.key));
         last_key = page.last_key;
-        if last_key.is_empty() || rows.len() >= MATCHES_MAX {
+        if rows.len() > MATCHES_MAX {
+            rows.truncate(MATCHES_MAX);
+            last_key = names[MATCHES_MAX - 1].clone();
+            break;
+        }
+        if last_key.is_empty() {
             break;
         }
     }
     if query.with_summaries {
         let keys =
             (names.into_iter().zip(&mut rows)).filter(|(key, _)| key.len() <= NAME_BYTES_MAX);
-        summary::add(store, keys.collect()).await;
+        summary::add(store, keys.collect(), &query.search).await;
     }
     let next = (!last_key.is_empty()).then(|| escape::base64(&last_key));
     Ok(json!({ "matches": { "count": rows.len(), "rows": rows, "next_base64": next } }))
@@ -260,16 +283,20 @@ async fn history(
     }}))
 }
 
-async fn show(store: &Client, query: &Query, can_edit: bool) -> Result<Value, ClientError> {
+async fn read(store: &Client, query: &Query) -> Result<KeyValue, ClientError> {
     let request = RangeRequest {
         key: query.key.clone(),
         keys_only: !query.with_value,
         ..Default::default()
     };
-    let Some(kv) = store.range(request).await?.kvs.pop() else {
-        let message = format!("no key `{}`", escape::line(&query.key));
-        return Err(ClientError::NotFound { message });
-    };
+    let found = Box::pin(store.range(request)).await?.kvs.pop();
+    found.ok_or_else(|| ClientError::NotFound {
+        message: format!("no key `{}`", escape::line(&query.key)),
+    })
+}
+
+async fn show(store: &Client, query: &Query, can_edit: bool) -> Result<Value, ClientError> {
+    let kv = read(store, query).await?;
     let mut key = details(&kv);
     if kv.lease != 0 {
         let request = LeaseTimeToLiveRequest {
@@ -285,12 +312,14 @@ async fn show(store: &Client, query: &Query, can_edit: bool) -> Result<Value, Cl
     if query.with_summaries && model::is_application_key(&kv.key) {
         key["changed"] = json!(summary::last_change(store, &kv).await);
     }
-    key["can_delete"] = json!(can_edit && check_writable(&kv).is_ok());
+    let may_write = can_edit && access::may_write(store, [&kv.key]).await;
+    key["can_delete"] = json!(may_write && check_writable(&kv).is_ok());
     if query.with_value {
         key["value"] = value(&kv.value);
     }
     if query.with_value && can_edit {
         match editable_text(&kv) {
+            _ if !may_write => key["not_editable"] = json!("your login may only read this key"),
             Ok(text) => key["editable_text"] = json!(text),
             Err(reason) => key["not_editable"] = json!(reason),
         }

@@ -213,12 +213,13 @@ pub(super) fn map_refusal(error: ClientError, member: &Member) -> CommandError {
     let ClientError::Answered {
         code: Code::FailedPrecondition,
         message,
+        ..
     } = error
     else {
         return CommandError::from(error);
     };
     let name = &member.name;
-    let is = |known: fn() -> tonic::Status| known().message() == message;
+    let is = |known: fn() -> tonic::Status| errors::is(&message, known);
     let text = if is(errors::member_not_enough_started) {
         format!(
             "cannot remove {name}: too few of the remaining voters are healthy to form a \
@@ -419,6 +420,7 @@ mod tests {
             let error = ClientError::Answered {
                 code: status.code(),
                 message: status.message().to_owned(),
+                reason: None,
             };
             map_refusal(error, &member(3, "n3", false))
         };

@@ -108,11 +108,12 @@ fn map_refusal(error: ClientError) -> CommandError {
     let ClientError::Answered {
         code: code @ (Code::InvalidArgument | Code::FailedPrecondition),
         message,
+        ..
     } = error
     else {
         return CommandError::from(error);
     };
-    let is = |known: fn() -> Status| known().message() == message;
+    let is = |known: fn() -> Status| errors::is(&message, known);
     let text = if is(errors::wrong_downgrade_version_format) {
         "invalid version; use MAJOR.MINOR, such as 0.1".to_owned()
     } else if is(errors::invalid_downgrade_target_version) {
@@ -217,6 +218,7 @@ mod tests {
             map_refusal(ClientError::Answered {
                 code: status.code(),
                 message: status.message().to_owned(),
+                reason: None,
             })
         };
         for (status, kind, remedy) in [

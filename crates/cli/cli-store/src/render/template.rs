@@ -111,10 +111,13 @@ pub(super) async fn render(
     templates: &[Template],
     inputs: &mut Inputs<'_>,
 ) -> Result<Vec<String>, CommandError> {
-    let lost = [errors::compacted(), errors::future_revision()];
+    let is_lost = |text: &str| {
+        errors::ends_with(text, errors::compacted)
+            || errors::ends_with(text, errors::future_revision)
+    };
     for _ in 0..RESTARTS_MAX {
         match attempt(templates, inputs).await {
-            Err(error) if lost.iter().any(|it| error.message.ends_with(it.message())) => {}
+            Err(error) if is_lost(&error.message) => {}
             result => return result,
         }
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use control_api::v1;
 use model::ConfigRevision;
+use model::reason::Reason;
 use node_config::history::{self, Access, Action, Delivery, Difference};
 use node_config::kept::Kept;
 use node_trust::secrets::data_keys::DataKeys;
@@ -12,6 +13,7 @@ use node_trust::secrets::seal::prepare_secret;
 use node_trust::secrets::values::{assume_unchanged, keep_unchanged};
 use proxy_config::{Kind, Resource, ResourceId, parse_value};
 use proxy_syntax::expansion::ExpansionLimit;
+use store_api::verdict::with_reason;
 use store_mvcc::{
     Caller, Compare, CompareResult, CompareTarget, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp,
 };
@@ -20,7 +22,8 @@ use tonic::Status;
 use crate::control::verdict::Acceptance;
 
 pub(super) fn refused(message: &str) -> Status {
-    Status::invalid_argument(format!("{}{message}", control_api::REFUSAL_PREFIX))
+    let message = format!("{}{message}", control_api::REFUSAL_PREFIX);
+    with_reason(Reason::InvalidConfig, Status::invalid_argument(message))
 }
 
 /// The requested state of each resource, by key; `None` deletes it.

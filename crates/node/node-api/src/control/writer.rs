@@ -5,13 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use control_api::{change, v1};
 use model::ConfigRevision;
+use model::reason::Reason;
 use node_base::blocking;
 use node_config::admission::{ConfigAdmission, DryRun};
 use node_config::history::{self, Access, Author, ChangeRequest, Delivery, Origin};
 use node_config::staging::gate;
 use prost::Message;
 use proxy_syntax::Diagnostic;
-use store_api::verdict::Proposed;
+use store_api::verdict::{Proposed, with_reason};
 use store_api::write_id;
 use store_mvcc::{Caller, Command, Image, ProposalId, TxnOp};
 use store_raft::NOTE_BYTES_MAX;
@@ -354,12 +355,17 @@ async fn check_assessable(
     candidate: &Candidate,
     delivery: Delivery,
 ) -> Result<(), Status> {
-    let cause = match &candidate.validated.must_wait {
-        Some(cause) if !candidate.is_dry_run => Some(cause.clone()),
+    let refusal = match &candidate.validated.must_wait {
+        Some(cause) if !candidate.is_dry_run => {
+            Some(with_reason(Reason::RolloutActive, refused(cause)))
+        }
         _ if delivery.is_rollback() => None,
-        _ => assessor.confined_workers(candidate).await,
+        _ => assessor
+            .confined_workers(candidate)
+            .await
+            .map(|it| refused(&it)),
     };
-    cause.map_or(Ok(()), |cause| Err(Proposed::No.mark(refused(&cause))))
+    refusal.map_or(Ok(()), |it| Err(Proposed::No.mark(it)))
 }
 
 fn with_note(id: &ProposalId, written: &Written) -> ProposalId {

@@ -10,7 +10,7 @@ use rpc::{Answering, Call, CallObserver, CommonName, Handler, Observer, Revoked}
 use serde_json::{Value, json};
 use store_api::errors;
 use store_api::verdict::{Proposed, reason_code};
-use store_server::Operation;
+use store_server::{Callers, MethodFlag, MethodPolicy, Operation, split_path};
 use tls::ClientIdentity;
 use tonic::body::Body;
 use tonic::codegen::http::{Response, StatusCode};
@@ -41,6 +41,7 @@ struct CallRecord {
     log: AuditLog,
     source: Option<SocketAddr>,
     action: String,
+    policy: Option<MethodPolicy>,
     /// The path of a request that names no method.
     page: Option<String>,
     state: Mutex<State>,
@@ -84,12 +85,14 @@ impl Drop for InFlight {
 impl CallRecord {
     fn new(log: AuditLog, call: &Call) -> Self {
         let path = call.uri().path();
-        let (action, page) = match Operation::of(call) {
-            Operation::Method { service, name } if service.contains('.') => {
-                let service = service.rsplit('.').next().unwrap_or(service);
-                (text(format!("{service}/{name}")), None)
-            }
-            _ => (text(call.method().as_str()), Some(text(path))),
+        let operation = Operation::of(call);
+        let (service, name) = match operation {
+            Operation::Method { path } => split_path(path),
+            Operation::PublicPage | Operation::MetricsPage => ("", ""),
+        };
+        let (action, page) = match service.rsplit_once('.') {
+            Some((_, service)) => (text(format!("{service}/{name}")), None),
+            None => (text(call.method().as_str()), Some(text(path))),
         };
         let name = call.extensions().get::<CommonName>();
         let who = Who::new(rpc::peer(call.extensions()), name.map(|name| &*name.0));
@@ -97,6 +100,7 @@ impl CallRecord {
             log,
             source: rpc::client_address(),
             action,
+            policy: operation.policy(),
             page,
             state: Mutex::new(State {
                 who,
@@ -132,7 +136,8 @@ impl CallRecord {
                 .as_ref()
                 .is_some_and(|it| it.code() != Code::Unavailable);
         let is_routine = self.page.is_some()
-            || methods::is_routine(&self.action, request.as_ref())
+            || self.policy.is_some_and(|it| it.has(MethodFlag::Routine))
+            || (request.as_ref()).is_some_and(|it| methods::is_read(&self.action, it))
             || response.is_some_and(methods::is_repetition);
         if is_routine && outcome != Outcome::Denied && !is_refused_join {
             return;
@@ -146,7 +151,7 @@ impl CallRecord {
 
     fn write(&self, target: Value, outcome: Outcome, error: Option<&Status>) {
         // Any client can start these calls, and then disconnect.
-        let is_open = self.action == "Auth/Authenticate" || self.action.starts_with("Enrollment/");
+        let is_open = self.policy.is_some_and(|it| it.callers == Callers::Anyone);
         let kind = match outcome {
             Outcome::Ok => Kind::Change,
             Outcome::Unknown if !is_open => Kind::Change,
@@ -293,24 +298,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_method_is_recorded_without_its_fields() {
-        assert_eq!(lines_of("/a.New/Method"), [json!(["New/Method", {}, "ok"])]);
-        assert!(lines_of("/etcdserverpb.KV/Range").is_empty());
+    fn an_agents_subscription_is_routine_in_both_forms() {
+        assert!(lines_of("/skein.agent.v1.Feed/Subscribe").is_empty());
+        assert!(lines_of("/skein.agent.v1.SelectiveFeed/Follow").is_empty());
     }
 
     #[test]
-    fn methods_are_treated_as_recorded() {
-        let recorded = include_str!("../../../../store/store-server/tests/methods.txt");
-        for line in recorded.lines().filter(|it| it.starts_with(['/', '*'])) {
-            let row: Vec<_> = line.split_whitespace().collect();
-            let mut call = Call::default();
-            *call.uri_mut() = row[0].parse().unwrap();
-            let record = CallRecord::new(AuditLog::start(None, "n1").unwrap(), &call);
-            assert_eq!(
-                methods::is_routine(&record.action, None),
-                row[7] == "routine",
-                "{line}"
-            );
-        }
+    fn a_new_method_is_recorded_without_its_fields() {
+        assert_eq!(lines_of("/a.New/Method"), [json!(["New/Method", {}, "ok"])]);
+        assert!(lines_of("/etcdserverpb.KV/Range").is_empty());
     }
 }

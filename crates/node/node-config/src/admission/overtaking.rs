@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use control_api::MUST_WAIT;
 use node_base::state::records::Change;
 use proxy_config::{ConfigSet, Kind, ResourceId};
 use rollout::Rollout;
 use store_mvcc::{Compare, Image};
 use store_server::AdmissionError;
 
-use super::{Branch, refusal};
+use super::Branch;
 use crate::history::{self, Access, ChangeRequest, Delivery, Difference};
 use crate::plugins;
 use crate::staging::record::{self, Current};
@@ -41,15 +40,19 @@ impl Overtaking<'_> {
         };
         let access = Access::of_author(image, &self.request.author);
         let wait = |cause: &str| {
-            let message = match self.repeats(&undo, &access) {
-                true => format!(
+            let must_wait = !self.repeats(&undo, &access);
+            let message = if must_wait {
+                format!(
+                    "this change must wait for the roll-out of version {version}, because {cause}"
+                )
+            } else {
+                format!(
                     "this change includes part of version {version}, which may still be reverted, \
                      and cannot go ahead of it, because {cause}; check how that roll-out ends \
                      (`skein rollout status --watch`), then try again"
-                ),
-                false => format!("{MUST_WAIT}{version}, because {cause}"),
+                )
             };
-            Err(refusal(&message))
+            Err(AdmissionError { message, must_wait })
         };
         if self.overlaps(&access.keys_of(version)) {
             return match access.check_steer(version) {

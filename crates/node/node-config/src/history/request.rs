@@ -85,8 +85,10 @@ impl ChangeRequest {
     /// # Errors
     /// The context comes from a node with options that this version does not know.
     pub(crate) fn from_context(context: &ChangeContext) -> Result<Self, AdmissionError> {
-        serde_json::from_slice(&context.request).map_err(|error| AdmissionError {
-            message: format!("the leader cannot read the options ({error}); upgrade it"),
+        serde_json::from_slice(&context.request).map_err(|error| {
+            AdmissionError::new(format!(
+                "the leader cannot read the options ({error}); upgrade it"
+            ))
         })
     }
 }

@@ -128,9 +128,7 @@ fn end(current: &Current, change: &Proposed<'_>) -> Result<Rollout, AdmissionErr
         Delivery::Rollback | Delivery::Revert => Command::Abort,
     };
     let ended = rollout.command(command, change.author, record::unix_ms(change.now));
-    ended.map_err(|error| AdmissionError {
-        message: error.to_string(),
-    })
+    ended.map_err(|error| AdmissionError::new(error.to_string()))
 }
 
 fn refusal(rollout: &Rollout) -> AdmissionError {
@@ -151,7 +149,7 @@ fn refusal(rollout: &Rollout) -> AdmissionError {
              {replace}"
         ),
     };
-    AdmissionError { message }
+    AdmissionError::new(message)
 }
 
 /// The policy from before the change, which thus cannot weaken its own checks.

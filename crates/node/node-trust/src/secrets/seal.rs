@@ -89,9 +89,7 @@ fn seal_put(
     }
     let key = String::from_utf8_lossy(&put.key);
     if let Some(value) = keys.open_forwarded(&key, &put.value) {
-        let refused = |reason| AdmissionError {
-            message: format!("{key}: {reason}"),
-        };
+        let refused = |reason| AdmissionError::new(format!("{key}: {reason}"));
         put.value = value.map_err(refused)?.into();
     }
     if ResourceId::from_key(&key).is_none_or(|id| id.kind != Kind::Secret) {
@@ -115,13 +113,11 @@ fn seal_put(
             Spec::Secret(spec) if spec.private_key.is_some() => "private_key",
             _ => "values",
         };
-        AdmissionError {
-            message: format!(
-                "{}: {field}: it cannot be sealed, because a quorum of members does not have the \
-                 mesh's data key yet; check that they are running, and try again",
-                secret.id()
-            ),
-        }
+        AdmissionError::new(format!(
+            "{}: {field}: it cannot be sealed, because a quorum of members does not have the \
+             mesh's data key yet; check that they are running, and try again",
+            secret.id()
+        ))
     })?;
     // Store only the canonical form: the original may contain text that the parser ignored.
     put.value = Bytes::from(secret.canonical_json());
@@ -184,13 +180,11 @@ pub fn prepare_secret(
     }
     if !spec.values.is_empty() {
         let checked = values::check_sealed(keys, &mut secret, before.as_ref());
-        return checked.map(|()| secret).map_err(|error| AdmissionError {
-            message: error.to_string(),
-        });
+        return checked
+            .map(|()| secret)
+            .map_err(|error| AdmissionError::new(error.to_string()));
     }
-    let refused = |error: tls::LoadError| AdmissionError {
-        message: error.to_string(),
-    };
+    let refused = |error: tls::LoadError| AdmissionError::new(error.to_string());
     let can_open = |secret: &Resource| match &secret.spec {
         Spec::Secret(secret) => secret
             .private_key

@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lifecycle::block_in_place;
+use model::reason::Reason;
 use model::{CONFIG_PREFIX, ConfigRevision};
 use parking_lot::Mutex;
-use store_api::verdict::DOCUMENT_REFUSED;
+use store_api::verdict::with_reason;
 use store_mvcc::{
     Caller, Command, Image, KeyEvent, KeyPolicy, KeyRange, Machine, Proposal, PutOp,
     SharedKeyValue, printable,
@@ -154,11 +155,12 @@ fn refusal(prefix: &[u8], defect: Option<&Defect>) -> Status {
         || "it does not fit the other keys; ask an administrator".to_owned(),
         Defect::to_string,
     );
-    Status::failed_precondition(format!(
-        "{DOCUMENT_REFUSED} `{}`, which a Service reads: {cause}, or write anyway with --force \
-         (over HTTP, `Skein-Force: true`)",
+    let message = format!(
+        "skein: this write would break the document `{}`, which a Service reads: {cause}, or write \
+         anyway with --force (over HTTP, `Skein-Force: true`)",
         printable(prefix)
-    ))
+    );
+    with_reason(Reason::BreaksDocument, Status::failed_precondition(message))
 }
 
 impl Index {

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::reason::Reason;
 use model::{ConfigRevision, MeshId, NodeId};
 use parking_lot::Mutex;
 use rpc::{Channel, ChannelSettings};
@@ -14,7 +15,7 @@ use store_api::skeinpb::change_members_request::Change;
 use store_api::skeinpb::failure;
 use store_api::skeinpb::forward_client::ForwardClient;
 use store_api::skeinpb::propose_reply::Result as Reply;
-use store_api::verdict::{Proposed, never_processed};
+use store_api::verdict::{Proposed, never_processed, reason_of, with_reason};
 use store_api::{errors, skeinpb as pb};
 use store_mvcc::Proposal;
 use store_raft::{Leader, RaftStatus, convert};
@@ -28,7 +29,7 @@ use crate::forward::sender::{ProposalSender, SendError};
 use crate::limits::FORWARD_RESPONSE_BYTES_MAX;
 use crate::request::context::ChangeContext;
 use crate::request::error::WriteError;
-use crate::request::response::{BELOW_FLOOR, CommandResponse, WriteOutcome, is_importing};
+use crate::request::response::{CommandResponse, WriteOutcome};
 
 /// The metadata key for the caller's mesh id (16 hex digits), sent with every call between nodes.
 pub(crate) const MESH_KEY: &str = "skein-mesh-id";
@@ -274,7 +275,10 @@ pub(crate) fn outcome_from_reply(reply: pb::ProposeReply) -> Result<WriteOutcome
 fn write_error(failure: &pb::Failure) -> WriteError {
     let status = status_of(failure);
     // Another leader would respond alike, and a retry would only replace the remedy with a timeout.
-    let is_final = is_importing(&status) || status.message().starts_with(BELOW_FLOOR);
+    let is_final = matches!(
+        reason_of(&status),
+        Some(Reason::Importing | Reason::ClusterVersion)
+    );
     match failure.proposed() {
         failure::Proposed::No if status.code() == Code::Unavailable && !is_final => {
             WriteError::NotLeader(leader_of(failure))
@@ -287,7 +291,11 @@ fn write_error(failure: &pb::Failure) -> WriteError {
 
 pub(crate) fn status_of(failure: &pb::Failure) -> Status {
     let code = i32::try_from(failure.code).map_or(Code::Unknown, Code::from_i32);
-    Status::new(code, failure.message.clone())
+    let status = Status::new(code, failure.message.clone());
+    match Reason::decode(&failure.reason, &failure.message) {
+        Some(reason) => with_reason(reason, status),
+        None => status,
+    }
 }
 
 /// The leader that a failure redirects to, if any.

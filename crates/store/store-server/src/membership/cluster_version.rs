@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use lifecycle::Shutdown;
 use model::Version;
-use store_api::verdict::Proposed;
+use model::reason::Reason;
+use store_api::verdict::{Proposed, with_reason};
 use store_mvcc::{AgreedVersion, Command, Image, ImportStep, Proposal, SetVersionOp};
 use store_raft::{Member, RaftStatus, Role, Store};
 use tokio::sync::Mutex;
@@ -21,7 +22,6 @@ use tonic::{Code, Status};
 use crate::alarms;
 use crate::membership::autopilot::Liveness;
 use crate::request::error::WriteError;
-use crate::request::response::BELOW_FLOOR;
 
 /// How often the leader checks the members' versions.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -116,10 +116,11 @@ impl ClusterVersion {
             (Code::Unavailable, "try again in a moment".to_owned())
         };
         let (floor, mesh) = (Version::FLOOR, image.cluster_version());
-        Status::new(
-            code,
-            format!("{BELOW_FLOOR}{floor} or newer; the cluster version is {mesh}: {remedy}"),
-        )
+        let message = format!(
+            "skein: writes need cluster version {floor} or newer; the cluster version is {mesh}: \
+             {remedy}"
+        );
+        with_reason(Reason::ClusterVersion, Status::new(code, message))
     }
 
     async fn raise(&self) {

@@ -4,8 +4,9 @@
 //! nested responses of a transaction.
 
 use model::ConfigRevision;
+use model::reason::Reason;
 use store_api::etcdserverpb as pb;
-use store_api::verdict::Proposed;
+use store_api::verdict::{Proposed, with_reason};
 use store_api::{errors, write_id};
 use store_mvcc::{
     AuthError, CommandError, DeleteResult, GrantResult, ImportError, Outcome, PutResult,
@@ -227,28 +228,24 @@ pub(crate) fn command_error(error: &CommandError) -> Status {
         CommandError::DuplicateKey => errors::duplicate_key(),
         CommandError::TooManyOps { .. } => errors::too_many_ops(),
         CommandError::ExpiredId => write_id::expired(),
-        CommandError::RepeatedId
-        | CommandError::ConfigGuardMismatch { .. }
+        CommandError::RepeatedId => with_reason(
+            Reason::IdRepeated,
+            Status::aborted(format!("skein: {error}")),
+        ),
+        CommandError::ConfigGuardMismatch { .. }
         | CommandError::VersionConflict { .. }
         | CommandError::Import(ImportError::SessionEnded) => {
             Status::aborted(format!("skein: {error}"))
         }
         CommandError::Importing => {
-            Proposed::No.mark(Status::unavailable(format!("skein: {error}")))
+            let status = Status::unavailable(format!("skein: {error}"));
+            Proposed::No.mark(with_reason(Reason::Importing, status))
         }
         CommandError::Import(_) | CommandError::KeyChanged(_) => {
             Status::failed_precondition(format!("skein: {error}"))
         }
     }
 }
-
-/// Whether `status` reports an unfinished import, which a retry on another node would meet too.
-pub(crate) fn is_importing(status: &Status) -> bool {
-    status.message() == command_error(&CommandError::Importing).message()
-}
-
-/// The start of the error for a write below the floor of the cluster version.
-pub(crate) const BELOW_FLOOR: &str = "skein: writes need cluster version ";
 
 /// etcd's error for a denied call or an invalid change of users or roles.
 pub fn auth_error(error: AuthError) -> Status {

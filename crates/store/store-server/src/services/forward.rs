@@ -15,7 +15,7 @@ use store_api::skeinpb as pb;
 use store_api::skeinpb::failure;
 use store_api::skeinpb::forward_server::{Forward, ForwardServer};
 use store_api::skeinpb::propose_reply::Result as Reply;
-use store_api::verdict::Proposed;
+use store_api::verdict::{Proposed, reason_code};
 use store_mvcc::Caller;
 use store_raft::{Leader, Member, ReadError, Store, convert};
 use tonic::{Request, Response, Status, Streaming};
@@ -306,6 +306,7 @@ fn failure(status: &Status, proposed: failure::Proposed) -> pb::Failure {
         proposed: proposed.into(),
         leader_id: 0,
         leader_peer_addr: String::new(),
+        reason: reason_code(status).to_owned(),
     }
 }
 
@@ -338,7 +339,55 @@ fn not_leader(leader: Option<Leader>) -> pb::Failure {
 
 #[cfg(test)]
 mod tests {
+    use model::reason::Reason;
+    use store_api::verdict::with_reason;
+    use store_api::write_id;
+    use store_mvcc::CommandError;
+
     use super::*;
+    use crate::forward::client::outcome_from_reply;
+    use crate::request::response::command_error;
+
+    /// The error that a follower returns, unless it looks for another leader.
+    fn at_follower(failure: pb::Failure) -> Option<Status> {
+        let reply = pb::ProposeReply {
+            result: Some(Reply::Failure(failure)),
+            ..Default::default()
+        };
+        match outcome_from_reply(reply).unwrap_err() {
+            WriteError::Final(status) => Some(status),
+            WriteError::NotLeader(_) => None,
+        }
+    }
+
+    #[test]
+    fn a_reason_reaches_the_follower_whatever_its_text() {
+        let forward = |status| at_follower(failure_of(WriteError::Final(status)));
+        let unavailable = || Proposed::No.mark(Status::unavailable("reworded"));
+        for reason in [Reason::Importing, Reason::ClusterVersion] {
+            let status = forward(with_reason(reason, unavailable())).unwrap();
+            assert_eq!(reason_code(&status), reason.code());
+        }
+        assert!(forward(unavailable()).is_none());
+    }
+
+    #[test]
+    fn the_sentences_that_0_6_reads_give_the_same_reasons_without_a_code() {
+        for (status, reason) in [
+            (command_error(&CommandError::Importing), Reason::Importing),
+            (command_error(&CommandError::RepeatedId), Reason::IdRepeated),
+            (command_error(&CommandError::ExpiredId), Reason::IdExpired),
+            (write_id::cancelled(), Reason::WriteCancelled),
+            (
+                crate::write::key_policies::author_required(),
+                Reason::AuthorRequired,
+            ),
+        ] {
+            let mut failure = failure_of(WriteError::Final(status));
+            assert_eq!(std::mem::take(&mut failure.reason), reason.code());
+            assert_eq!(reason_code(&at_follower(failure).unwrap()), reason.code());
+        }
+    }
 
     #[test]
     fn an_oversized_reply_fails_only_its_own_proposal() {

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use store_api::verdict::{CONFIG_REFUSED, Proposed};
+use model::reason::Reason;
+use store_api::verdict::{CONFIG_REFUSED, Proposed, with_reason};
 use store_mvcc::{Command, HistoryOp, Image};
 use tonic::{Extensions, Status};
 
@@ -100,9 +101,19 @@ pub struct Admitted {
 pub struct AdmissionError {
     /// The reason.
     pub message: String,
+    /// Whether the change can be sent again once the active roll-out has ended.
+    pub must_wait: bool,
 }
 
 impl AdmissionError {
+    /// A rejection that waiting does not fix.
+    pub fn new(message: String) -> Self {
+        Self {
+            message,
+            must_wait: false,
+        }
+    }
+
     /// The status that a client gets.
     pub(crate) fn to_status(&self) -> Status {
         let mut text = format!("{CONFIG_REFUSED}: {}", self.message);
@@ -110,7 +121,12 @@ impl AdmissionError {
             text.truncate(text.floor_char_boundary(REJECTION_TEXT_MAX));
             text.push_str(" … (truncated)");
         }
-        Proposed::No.mark(Status::invalid_argument(text))
+        let reason = if self.must_wait {
+            Reason::RolloutActive
+        } else {
+            Reason::InvalidConfig
+        };
+        Proposed::No.mark(with_reason(reason, Status::invalid_argument(text)))
     }
 }
 
@@ -120,12 +136,13 @@ mod tests {
 
     #[test]
     fn truncates_a_long_message_at_a_character_boundary() {
-        let status = AdmissionError {
-            message: "ä".repeat(10_000),
-        }
-        .to_status();
+        let status = AdmissionError::new("ä".repeat(10_000)).to_status();
         assert!(status.message().len() < REJECTION_TEXT_MAX + 64);
         assert!(status.message().starts_with("skein: config refused: ä"));
         assert_eq!(Proposed::of(&status), Some(Proposed::No));
+        assert_eq!(
+            Reason::decode("", status.message()),
+            Some(Reason::InvalidConfig)
+        );
     }
 }

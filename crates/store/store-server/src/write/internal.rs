@@ -60,12 +60,10 @@ fn check_delete(image: &Image, delete: &DeleteOp) -> Result<(), AdmissionError> 
         .filter(|kv| !config_history::is_protected(kv.key()))
         .any(|kv| delete.range.contains(kv.key()))
     {
-        return Err(AdmissionError {
-            message: format!(
-                "{INTERNAL_PREFIX}: key: these keys hold the mesh's identities and certificates; \
-                 exclude them from the range"
-            ),
-        });
+        return Err(AdmissionError::new(format!(
+            "{INTERNAL_PREFIX}: key: these keys hold the mesh's identities and certificates; \
+             exclude them from the range"
+        )));
     }
     Ok(())
 }

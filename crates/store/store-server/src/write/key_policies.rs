@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use key_document::is_lock;
+use model::reason::Reason;
 use parking_lot::Mutex;
-use store_api::verdict::{KEY_POLICY_REFUSED, Proposed};
+use store_api::verdict::{Proposed, with_reason};
 use store_mvcc::{
     Caller, Command, Image, KeyPolicy, Machine, Proposal, PutOp, SharedKeyValue, printable,
 };
 use tokio::sync::Semaphore;
-use tonic::{Extensions, Status};
+use tonic::{Code, Extensions, Status};
 
 use crate::write::admission::{Admission, KeyRules};
 
@@ -23,8 +24,6 @@ const CHECKS_MAX: usize = 8;
 /// No further value of a write is checked after this long.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const AUTHOR_BYTES_MAX: usize = 128;
-/// The leader's error for a follower, which then sends the write again. No client sees it.
-pub(crate) const AUTHOR_REQUIRED: &str = "skein: the key history needs the author of this write";
 
 /// The compiled policies.
 pub(crate) struct KeyPolicies {
@@ -151,9 +150,21 @@ pub(crate) fn lacks_author(image: &Image, proposal: &Proposal) -> bool {
 /// On the leader, refuses a write from a node that has not applied its policy yet.
 pub(crate) fn check_author(image: &Image, proposal: &Proposal) -> Result<(), Status> {
     match lacks_author(image, proposal) {
-        true => Err(Proposed::No.mark(Status::failed_precondition(AUTHOR_REQUIRED))),
+        true => Err(author_required()),
         false => Ok(()),
     }
+}
+
+/// The leader's error for a follower, which then sends the write again.
+pub(crate) fn author_required() -> Status {
+    let message = "skein: the key history needs the author of this write";
+    let status = Status::failed_precondition(message);
+    Proposed::No.mark(with_reason(Reason::AuthorRequired, status))
+}
+
+fn refusal(code: Code, policy: &KeyPolicy, problem: &str) -> Status {
+    let message = format!("skein: KeyPolicy/{} {problem}", policy.name());
+    with_reason(Reason::KeyPolicy, Status::new(code, message))
 }
 
 fn affected<'a>(image: &'a Image, command: &Command) -> impl Iterator<Item = &'a KeyPolicy> {
@@ -180,12 +191,12 @@ fn check_values(
                 false => Err("the check timed out; write fewer values at once".to_owned()),
             };
             result = checked.map_err(|problem| {
-                let (name, key) = (policy.name(), printable(&put.key));
-                Status::invalid_argument(format!(
-                    "{KEY_POLICY_REFUSED}{name} refuses `{key}`: {problem} (the policy covers all \
-                     keys that start with `{}`)",
+                let problem = format!(
+                    "refuses `{}`: {problem} (the policy covers all keys that start with `{}`)",
+                    printable(&put.key),
                     printable(&policy.prefix)
-                ))
+                );
+                refusal(Code::InvalidArgument, policy, &problem)
             });
         }
         result.is_err()
@@ -237,12 +248,12 @@ fn check_size(
         .find(|it| it.source == policy.source)
     {
         Some(KeyPolicy { size, .. }) if *size > limit.max(policy.size) => {
-            Err(Status::resource_exhausted(format!(
-                "{KEY_POLICY_REFUSED}{} limits `{}` to {limit} bytes, and this write needs {size}; \
-                 delete keys, or raise max_size",
-                policy.name(),
+            let problem = format!(
+                "limits `{}` to {limit} bytes, and this write needs {size}; delete keys, or raise \
+                 max_size",
                 printable(&policy.prefix)
-            )))
+            );
+            Err(refusal(Code::ResourceExhausted, policy, &problem))
         }
         _ => Ok(()),
     }

@@ -4,9 +4,10 @@
 //! first in the log decides, so afterwards the write has either been applied or never will be.
 
 use bytes::Bytes;
-use store_api::verdict::Proposed;
+use model::reason::Reason;
+use store_api::verdict::{Proposed, reason_of};
 use store_api::{errors, write_id};
-use store_mvcc::{Caller, Command, CommandError, Proposal, ProposalId, TxnOp};
+use store_mvcc::{Caller, Command, Proposal, ProposalId, TxnOp};
 use store_raft::Receipt;
 use tokio::time::timeout_at;
 use tonic::{Code, Status};
@@ -14,7 +15,7 @@ use tonic::{Code, Status};
 use super::{Submission, Writer};
 use crate::corruption;
 use crate::request::deadline::LeaderDeadline;
-use crate::request::response::{WriteOutcome, command_error};
+use crate::request::response::WriteOutcome;
 
 impl Writer {
     /// Returns the outcome and the note of the write with `id`, or cancels it.
@@ -70,7 +71,9 @@ impl Writer {
                 Err(status) if is_lost(&status) => {
                     tokio::time::sleep_until(deadline.next_attempt()).await
                 }
-                Err(status) if !is_error(&status, &CommandError::RepeatedId) => return Err(status),
+                Err(status) if reason_of(&status) != Some(Reason::IdRepeated) => {
+                    return Err(status);
+                }
                 _ => return Ok(()),
             }
         }
@@ -87,8 +90,8 @@ impl Writer {
         while let Some(id) = write.proposal.id.take() {
             let (caller, deadline) = (&write.proposal.caller, write.deadline);
             // This node lags too far to choose an id.
-            let has_expired = is_error(&status, &CommandError::ExpiredId);
-            if is_error(&status, &CommandError::RepeatedId) {
+            let has_expired = reason_of(&status) == Some(Reason::IdExpired);
+            if reason_of(&status) == Some(Reason::IdRepeated) {
                 return Ok(self.settle(caller, &id, deadline).await?.0);
             } else if is_own_id && is_lost(&status) {
                 match self.settle(caller, &id, deadline).await {
@@ -125,9 +128,4 @@ impl Writer {
 
 fn is_lost(status: &Status) -> bool {
     status.code() == Code::Unavailable && Proposed::of(status) == Some(Proposed::Unknown)
-}
-
-/// Only the message of an error comes back from the leader.
-fn is_error(status: &Status, error: &CommandError) -> bool {
-    status.message() == command_error(error).message()
 }

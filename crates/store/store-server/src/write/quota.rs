@@ -11,11 +11,12 @@
 
 use std::time::Duration;
 
+use model::reason::Reason;
 use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, MODULE_PREFIX, is_application_key};
 use parking_lot::Mutex;
 use rpc::greedy::{self, Resource};
 use store_api::errors;
-use store_api::verdict::Proposed;
+use store_api::verdict::{Proposed, with_reason};
 use store_mvcc::{Access, Caller, Command, Image, KeyRange, Permission, Proposal};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -186,11 +187,12 @@ impl Quota {
         if current_bytes(&self.images.borrow()) < self.bytes / 100 * SERVICES_PERCENT_MAX {
             return Ok(());
         }
-        Err(Proposed::No.mark(Status::resource_exhausted(format!(
+        let status = Status::resource_exhausted(format!(
             "{}: services cannot write while {SERVICES_PERCENT_MAX}% of the quota is used; delete \
              keys, or raise --quota on every server",
             errors::no_space().message()
-        ))))
+        ));
+        Err(Proposed::No.mark(with_reason(Reason::QuotaReserved, status)))
     }
 
     fn is_full_with(&self, image: &Image) -> bool {

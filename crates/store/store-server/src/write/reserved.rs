@@ -169,9 +169,7 @@ fn check_delete(delete: &DeleteOp) -> Result<(), AdmissionError> {
 }
 
 fn reject(key: &[u8], reason: &str) -> AdmissionError {
-    AdmissionError {
-        message: format!("{}: key: {reason}", String::from_utf8_lossy(key)),
-    }
+    AdmissionError::new(format!("{}: key: {reason}", String::from_utf8_lossy(key)))
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ impl Admission for FakeAdmission {
         }
         if has_bad(&command) {
             let message = "Cluster/web: endpoints: empty; name at least one".to_owned();
-            return Err(AdmissionError { message });
+            return Err(AdmissionError::new(message));
         }
         if let Command::Put(put) = &mut command
             && put.value == WRAPPING

@@ -6,6 +6,7 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
+use store_api::errors;
 use store_api::etcdserverpb::RangeRequest;
 use store_api::mvccpb::KeyValue;
 use store_client::ClientError;
@@ -100,8 +101,8 @@ fn next_limit(keys: usize, bytes: usize) -> usize {
 fn is_too_large(error: &ClientError) -> bool {
     matches!(
         error,
-        ClientError::Answered { code: Code::OutOfRange | Code::ResourceExhausted, message }
-            if !message.starts_with("etcdserver: ")
+        ClientError::Answered { code: Code::OutOfRange | Code::ResourceExhausted, message, .. }
+            if errors::cause(message).is_none()
     )
 }
 

@@ -47,7 +47,7 @@ pub(super) fn describe(tried: &[Tried]) -> String {
 fn transient_reason(error: &ClientError) -> Option<String> {
     match error {
         ClientError::Unavailable { tried } => Some(describe(tried)),
-        ClientError::Answered { code, message }
+        ClientError::Answered { code, message, .. }
             if matches!(code, Code::DeadlineExceeded | Code::Cancelled)
                 || message == errors::too_many_requests().message() =>
         {

@@ -150,7 +150,7 @@ fn cheap_read(revision: i64) -> RangeRequest {
 }
 
 fn is(error: &ClientError, known: fn() -> Status) -> bool {
-    matches!(error, ClientError::Answered { message, .. } if message == known().message())
+    matches!(error, ClientError::Answered { message, .. } if errors::is(message, known))
 }
 
 /// The usual conversion would suggest the flags for the store.

@@ -9,12 +9,12 @@ use cli_base::client::keys::{self, Prediction};
 use cli_base::client::session::Session;
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Output, StyledReport, TextWriter, escape};
+use model::reason::Reason;
 use serde::Serialize;
 use store_api::etcdserverpb::RangeRequest;
 use store_api::keyspb::content::State;
 use store_api::keyspb::{CommitRequest, Content, PlanRestoreResponse, Selection, Unchanged, Write};
 use store_api::mvccpb::KeyValue;
-use store_api::verdict::DOCUMENT_REFUSED;
 use store_client::Client;
 
 use super::busy_keys::commit_unchanged;
@@ -332,21 +332,21 @@ impl PlanReport {
         match prediction {
             Prediction::Accepted => {}
             Prediction::Unchecked(warning) => output.note(&format!("warning: {warning}")),
-            Prediction::Refused(message) => {
-                self.refusal = Some(message.clone());
+            Prediction::Refused(error) => {
+                self.refusal = Some(error.message.clone());
                 // A closed output must not hide the refusal.
                 let _ = output.show(self);
-                return Err(self.with_remedy(CommandError::new(ErrorKind::Refused, message)));
+                return Err(self.with_remedy(error));
             }
         }
         Ok(())
     }
 
     fn with_remedy(&self, mut error: CommandError) -> CommandError {
-        if (error.message).starts_with(DOCUMENT_REFUSED.trim_start_matches("skein: ")) {
+        if error.reason == Some(Reason::BreaksDocument) {
             return error;
         }
-        if self.restored_revision.is_some() && error.message.starts_with("KeyPolicy/") {
+        if self.restored_revision.is_some() && error.reason == Some(Reason::KeyPolicy) {
             error.message += "; to restore anyway, first relax the policy, but keep its `history`";
         } else if self.restored_revision.is_some() && error.kind == ErrorKind::Refused {
             error.message +=

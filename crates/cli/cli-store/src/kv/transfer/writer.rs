@@ -8,11 +8,11 @@ use std::cell::Cell;
 use cli_base::client::keys::{self, ForceFlag, Prediction};
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::escape;
+use model::reason::Reason;
 use store_api::errors;
 use store_api::etcdserverpb::{PutRequest, TxnRequest, TxnResponse};
 use store_api::keyspb::{CommitRequest, Write};
 use store_api::mvccpb::KeyValue;
-use store_api::verdict::KEY_POLICY_REFUSED;
 use store_client::{Client, ClientError};
 
 use super::file::Entry;
@@ -120,7 +120,7 @@ impl<'a> Writer<'a> {
         }
         while !changes.is_empty() {
             let mut sent = self.send(changes, permission_check).await;
-            if matches!(&sent, Err(error) if error.to_string().starts_with(KEY_POLICY_REFUSED)) {
+            if matches!(&sent, Err(error) if error.reason() == Some(Reason::KeyPolicy)) {
                 sent = match self.send(changes, format_check).await {
                     // A value that fits only a put is checked when it is written.
                     Err(error) if exceeds_limit(&error) => {
@@ -161,8 +161,8 @@ impl<'a> Writer<'a> {
                 writes: part.iter().map(write).collect(),
                 ..Default::default()
             };
-            if let Prediction::Refused(message) = keys::predict(self.store, &request).await? {
-                return Err(CommandError::new(ErrorKind::Refused, message));
+            if let Prediction::Refused(error) = keys::predict(self.store, &request).await? {
+                return Err(error);
             }
             changes = &changes[part.len()..];
         }

@@ -7,6 +7,7 @@ use control_api::{backup, certificate, change, forward, identity as api, report,
 use mesh_identity::{IdentityId, Role, TokenId};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use store_api::verdict::REFUSAL_KEY;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
@@ -168,7 +169,7 @@ pub(in crate::audit) fn refusal_in(response: &dyn Any) -> Option<Status> {
     if let Some(it) = response.downcast_ref::<change::SubmitResponse>() {
         let mut refusal = Status::failed_precondition("");
         let reason = MetadataValue::from_static("impact");
-        refusal.metadata_mut().insert("skein-refusal", reason);
+        refusal.metadata_mut().insert(REFUSAL_KEY, reason);
         return it.refused.then_some(refusal);
     }
     let issued = response.downcast_ref::<service::IssueResponse>();

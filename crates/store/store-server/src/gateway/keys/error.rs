@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use http::{HeaderValue, Response, StatusCode, header};
+use model::reason::Reason;
 use serde_json::json;
-use store_api::verdict::{DOCUMENT_REFUSED, PROPOSED_KEY};
-use store_api::{errors, write_id};
+use store_api::errors;
+use store_api::verdict::{PROPOSED_KEY, reason_of};
 use store_mvcc::{Caller, printable};
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -84,7 +85,9 @@ pub fn key_error(status: &Status) -> Response<Body> {
         Some(Refusal::Method) => headers.insert(header::ALLOW, text("GET, HEAD, PUT, DELETE")),
         Some(Refusal::WriteToPrefix) => headers.insert(header::ALLOW, text("GET, HEAD")),
         Some(Refusal::ContentEncoding) => headers.insert(header::ACCEPT_ENCODING, text("identity")),
-        _ if is(status, write_id::cancelled) => headers.insert(CANCELLED, text("true")),
+        _ if reason_of(status) == Some(Reason::WriteCancelled) => {
+            headers.insert(CANCELLED, text("true"))
+        }
         _ if http == StatusCode::UNAUTHORIZED => {
             headers.insert(header::WWW_AUTHENTICATE, text(CHALLENGE))
         }
@@ -105,21 +108,16 @@ fn status_of_refusal(refusal: &Refusal) -> StatusCode {
 }
 
 fn status_of(status: &Status) -> StatusCode {
-    let is_over_max_size =
-        status.code() == Code::ResourceExhausted && status.message().contains("KeyPolicy/");
-    match status {
-        it if is(it, errors::user_empty) || is(it, errors::auth_failed) => StatusCode::UNAUTHORIZED,
-        it if is(it, errors::request_too_large) => StatusCode::PAYLOAD_TOO_LARGE,
-        it if is(it, errors::no_space) || is_over_max_size => StatusCode::INSUFFICIENT_STORAGE,
-        it if is(it, write_id::expired) => StatusCode::GONE,
-        it if it.message().starts_with(DOCUMENT_REFUSED) => StatusCode::UNPROCESSABLE_ENTITY,
-        it => http_status(it.code()),
+    let is = |known: fn() -> Status| errors::starts_with(status.message(), known);
+    match (reason_of(status), status.code()) {
+        (Some(Reason::KeyPolicy), Code::ResourceExhausted) => StatusCode::INSUFFICIENT_STORAGE,
+        (Some(Reason::IdExpired), _) => StatusCode::GONE,
+        (Some(Reason::BreaksDocument), _) => StatusCode::UNPROCESSABLE_ENTITY,
+        _ if is(errors::user_empty) || is(errors::auth_failed) => StatusCode::UNAUTHORIZED,
+        _ if is(errors::request_too_large) => StatusCode::PAYLOAD_TOO_LARGE,
+        _ if is(errors::no_space) => StatusCode::INSUFFICIENT_STORAGE,
+        (_, code) => http_status(code),
     }
-}
-
-/// Only the code and the message of an error come back from the leader.
-fn is(status: &Status, error: fn() -> Status) -> bool {
-    status.message().starts_with(error().message())
 }
 
 fn remedy_for(status: StatusCode) -> &'static str {

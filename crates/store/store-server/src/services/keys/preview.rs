@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use store_api::keyspb as pb;
+use store_api::verdict::reason_code;
 use store_mvcc::{Caller, Command, Image, KeyRange, KeysOp, Proposal};
 use tonic::{Code, Status};
 
@@ -23,6 +24,7 @@ pub(super) fn describe(
     Ok(pb::DescribeResponse {
         json_prefixes: Document::new(image, prefix, None).json_prefixes,
         has_service: guard.overlaps(image, prefix),
+        is_read_only: !image.auth().may_write_within(caller, &range),
     })
 }
 
@@ -57,15 +59,23 @@ pub(super) fn check(
             is_readable
         })
     });
+    let is_denied = request.writes.iter().any(|write| {
+        let key = KeyRange::key(write.key.clone());
+        !image.auth().may_write_within(caller, &key)
+    });
     match checked {
         Ok(()) => Ok(pb::CheckResponse {
             refusal: String::new(),
+            reason: String::new(),
             unchecked_sizes,
+            is_denied,
         }),
         Err(status) if status.code() == Code::PermissionDenied => Err(status),
         Err(status) => Ok(pb::CheckResponse {
             refusal: status.message().to_owned(),
+            reason: reason_code(&status).to_owned(),
             unchecked_sizes: Vec::new(),
+            is_denied,
         }),
     }
 }

@@ -1,7 +1,9 @@
 //! A preview predicts a commit's refusal, writes nothing, and reveals only readable keys.
 
+use model::reason::Reason;
 use serde_json::json;
 use store_api::keyspb::{CheckResponse, CommitRequest, Write};
+use store_api::verdict::reason_code;
 use store_server::Limits;
 
 use super::session::Session;
@@ -57,12 +59,22 @@ fn a_preview_returns_the_error_of_the_commit_and_writes_nothing() {
             assert_eq!(session.usage().await.revision, revision);
             assert!(preview.refusal.contains(part), "{preview:?}");
             assert_eq!(preview.refusal.is_empty(), part.is_empty(), "{preview:?}");
-            assert!(preview.unchecked_sizes.is_empty());
+            assert!(preview.unchecked_sizes.is_empty() && !preview.is_denied);
             let error = session.commit(request(writes)).await.err();
             assert_eq!(
                 preview.refusal,
                 error.as_ref().map_or("", |it| it.message())
             );
+            // The commit was forwarded to the leader.
+            assert_eq!(preview.reason, error.as_ref().map_or("", reason_code));
+            if part.contains("shop/a") {
+                assert_eq!(preview.reason, "key-policy");
+                // 0.6 has only the text.
+                assert_eq!(
+                    Reason::decode("", &preview.refusal),
+                    Some(Reason::KeyPolicy)
+                );
+            }
         }
     });
 }
@@ -81,7 +93,9 @@ fn a_reader_can_preview_but_learns_nothing_about_other_keys() {
         root.set_policy(policy("r")).await;
         let unchecked = CheckResponse {
             refusal: String::new(),
+            reason: String::new(),
             unchecked_sizes: vec!["shop".to_owned()],
+            is_denied: true,
         };
         assert_eq!(preview("r/a", &long).await.unwrap(), unchecked);
         root.put("rival", &long).await;
