@@ -133,6 +133,8 @@ fn a_root_that_the_node_cannot_serve_is_reported() {
             .contains(forbidden)
     );
     until("all report the root", || reports(forbidden) == [true; 3]);
+    // A command of 0.6 finds the error by this start.
+    assert!(mesh.skein(&["status"]).stdout.contains("site: files.root "));
     assert_eq!(
         get(mesh.nodes[0].address(8080), "a", "/up").unwrap().status,
         200

@@ -265,6 +265,12 @@ pub struct Rollout {
     /// The version that undid it; 0 unless it was reverted or aborted.
     #[prost(uint64, tag = "11")]
     pub undone_by: u64,
+    /// `reason` without the fields that were not judged. Version 0.6 does not send it.
+    #[prost(string, optional, tag = "12")]
+    pub remarks: ::core::option::Option<::prost::alloc::string::String>,
+    /// The changed fields that nothing has exercised. Version 0.6 has them only in `reason`.
+    #[prost(string, repeated, tag = "13")]
+    pub not_judged: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// An operator's action on the active roll-out.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

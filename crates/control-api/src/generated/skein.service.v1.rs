@@ -291,6 +291,10 @@ pub struct CoordinateResponse {
     /// A failure has stopped the node's version.
     #[prost(bool, tag = "3")]
     pub is_stopped: bool,
+    /// They wait because a restart would take away the last healthy instance. Version 0.6 does not send
+    /// it.
+    #[prost(bool, tag = "4")]
+    pub is_held: bool,
 }
 /// An operation on the sessions of one filter.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

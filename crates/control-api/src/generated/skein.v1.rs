@@ -153,9 +153,21 @@ pub struct Refusal {
     /// The resource: "Kind name", or "Kind namespace/name" outside of `default`.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    /// The error and its remedy.
+    /// The error and its remedy, as one sentence. Version 0.6 sends none of the fields below.
     #[prost(string, tag = "2")]
     pub fault: ::prost::alloc::string::String,
+    /// "pinned", "quarantined", "worker-crashed", "files-root" or "other".
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// The version that is quarantined, or under which a worker crashed; otherwise 0.
+    #[prost(uint64, tag = "4")]
+    pub failed_version: u64,
+    /// The error alone.
+    #[prost(string, tag = "5")]
+    pub cause: ::prost::alloc::string::String,
+    /// Its remedy. Empty if there is none.
+    #[prost(string, tag = "6")]
+    pub remedy: ::prost::alloc::string::String,
 }
 /// A problem on a node that does not prevent any resource from being applied.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -220,6 +232,16 @@ pub struct NodeStatus {
     /// Other problems on the node. They do not affect `state`.
     #[prost(message, repeated, tag = "15")]
     pub warnings: ::prost::alloc::vec::Vec<Warning>,
+    /// Whether it works as a voter. Version 0.6 does not send it.
+    #[prost(enumeration = "VoterState", tag = "16")]
+    pub voter_state: i32,
+    /// Whether its store has stopped or cannot be opened. Version 0.6 does not send it.
+    #[prost(bool, optional, tag = "17")]
+    pub store_failed: ::core::option::Option<bool>,
+    /// `voter_state` in words, if something is known against a voter that is not down. For version 0.6,
+    /// it is also sent as a warning with the subject "unhealthy voter".
+    #[prost(string, tag = "18")]
+    pub voter_problem: ::prost::alloc::string::String,
 }
 /// Requests a `PeersResponse`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -453,6 +475,87 @@ impl ConfigState {
             "CONFIG_STATE_STALE" => Some(Self::Stale),
             "CONFIG_STATE_REFUSED" => Some(Self::Refused),
             "CONFIG_STATE_DOWN" => Some(Self::Down),
+            _ => None,
+        }
+    }
+}
+/// Whether a voter works, or else why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum VoterState {
+    /// It is not known to be a voter.
+    Unspecified = 0,
+    /// It counts towards the failure tolerance.
+    Working = 1,
+    /// It has failed or left.
+    Down = 2,
+    /// Nothing is known against it, but the responding node has no quorum.
+    NoQuorum = 3,
+    /// It runs, but its store has stopped, or it is leaving.
+    Absent = 4,
+    /// Its current process is not in Raft yet.
+    Starting = 5,
+    /// There is no recent evidence either way.
+    Unconfirmed = 6,
+    /// It does not acknowledge the leader's calls.
+    Silent = 7,
+    /// Its log is behind, or it has stalled.
+    Lagging = 8,
+    /// Its state differs from the majority's.
+    Corrupt = 9,
+    /// Calls between it and another voter fail.
+    Disconnected = 10,
+    /// No node reaches its client port.
+    ClientPortBlocked = 11,
+    /// Its data directory is full or cannot be written.
+    DiskFull = 12,
+    /// It keeps crashing.
+    Crashing = 13,
+    /// It has just failed to send a report.
+    Unresponsive = 14,
+}
+impl VoterState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "VOTER_STATE_UNSPECIFIED",
+            Self::Working => "VOTER_STATE_WORKING",
+            Self::Down => "VOTER_STATE_DOWN",
+            Self::NoQuorum => "VOTER_STATE_NO_QUORUM",
+            Self::Absent => "VOTER_STATE_ABSENT",
+            Self::Starting => "VOTER_STATE_STARTING",
+            Self::Unconfirmed => "VOTER_STATE_UNCONFIRMED",
+            Self::Silent => "VOTER_STATE_SILENT",
+            Self::Lagging => "VOTER_STATE_LAGGING",
+            Self::Corrupt => "VOTER_STATE_CORRUPT",
+            Self::Disconnected => "VOTER_STATE_DISCONNECTED",
+            Self::ClientPortBlocked => "VOTER_STATE_CLIENT_PORT_BLOCKED",
+            Self::DiskFull => "VOTER_STATE_DISK_FULL",
+            Self::Crashing => "VOTER_STATE_CRASHING",
+            Self::Unresponsive => "VOTER_STATE_UNRESPONSIVE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VOTER_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "VOTER_STATE_WORKING" => Some(Self::Working),
+            "VOTER_STATE_DOWN" => Some(Self::Down),
+            "VOTER_STATE_NO_QUORUM" => Some(Self::NoQuorum),
+            "VOTER_STATE_ABSENT" => Some(Self::Absent),
+            "VOTER_STATE_STARTING" => Some(Self::Starting),
+            "VOTER_STATE_UNCONFIRMED" => Some(Self::Unconfirmed),
+            "VOTER_STATE_SILENT" => Some(Self::Silent),
+            "VOTER_STATE_LAGGING" => Some(Self::Lagging),
+            "VOTER_STATE_CORRUPT" => Some(Self::Corrupt),
+            "VOTER_STATE_DISCONNECTED" => Some(Self::Disconnected),
+            "VOTER_STATE_CLIENT_PORT_BLOCKED" => Some(Self::ClientPortBlocked),
+            "VOTER_STATE_DISK_FULL" => Some(Self::DiskFull),
+            "VOTER_STATE_CRASHING" => Some(Self::Crashing),
+            "VOTER_STATE_UNRESPONSIVE" => Some(Self::Unresponsive),
             _ => None,
         }
     }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use model::reason::{ConfigReason, Explanation};
 use model::{ConfigRevision, HostPort, MeshId, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 
@@ -190,7 +191,10 @@ pub struct VoterInfo {
     pub id: NodeId,
     /// Whether the leader replicates to it; `None` without evidence either way.
     pub replicates: Option<bool>,
-    /// Why it does not count towards the failure tolerance.
+    /// The number of its `VoterState` in the control API. 0.6 does not report it.
+    #[serde(default)]
+    pub state: i32,
+    /// Why it does not count towards the failure tolerance, in words.
     pub problem: Option<String>,
 }
 
@@ -200,8 +204,28 @@ pub struct VoterInfo {
 pub struct RefusedResource {
     /// The resource's display name.
     pub resource: String,
-    /// The error and its remedy.
+    /// The error and its remedy, as one sentence. 0.6 sends and reads none of the fields below.
     pub fault: String,
+    /// See [`ConfigReason::code`].
+    pub reason: String,
+    /// See [`ConfigReason::failed_version`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_version: Option<u64>,
+    /// The parts of `fault`.
+    pub explanation: Explanation,
+}
+
+impl RefusedResource {
+    /// Fills in the sentence and the fields.
+    pub fn new(resource: String, reason: ConfigReason, explanation: Explanation) -> Self {
+        Self {
+            resource,
+            fault: explanation.to_string(),
+            reason: reason.code().to_owned(),
+            failed_version: reason.failed_version(),
+            explanation,
+        }
+    }
 }
 
 /// A problem that needs attention although the config was applied in full.
@@ -287,10 +311,10 @@ impl NodeState {
                 .sort_by_key(|listener| listener.fault.is_none());
         }
         state.listeners.truncate(LISTENERS_MAX);
-        let refused = state
-            .refused
-            .iter_mut()
-            .flat_map(|refused| [&mut refused.resource, &mut refused.fault]);
+        let refused = state.refused.iter_mut().flat_map(|refused| {
+            let Explanation { cause, remedy } = &mut refused.explanation;
+            [&mut refused.resource, &mut refused.fault, cause, remedy]
+        });
         let warnings = state
             .warnings
             .iter_mut()
@@ -355,10 +379,11 @@ pub(crate) mod tests {
     #[test]
     fn a_large_state_is_truncated_and_keeps_its_counts() {
         let mut metadata = metadata(7, "a");
-        let refused = RefusedResource {
-            resource: "Cluster x".into(),
-            fault: "é".repeat(9000),
-        };
+        let refused = RefusedResource::new(
+            "Cluster x".into(),
+            ConfigReason::Other,
+            Explanation::new("é".repeat(9000), "fix it"),
+        );
         metadata.state.refused = vec![refused; 500];
         let listener = ListenerInfo {
             name: "n".repeat(200),
@@ -372,7 +397,15 @@ pub(crate) mod tests {
         let read: NodeState = serde_json::from_str(&state).unwrap();
         assert_eq!((read.refused_count, read.listener_count), (500, 500));
         assert_eq!(read.refused[0].fault.chars().count(), ERROR_CHARS_MAX + 1);
+        assert_eq!(read.refused[0].explanation.remedy, "fix it");
         assert!(!read.listeners.is_empty());
+    }
+
+    #[test]
+    fn a_refusal_from_0_6_has_no_code() {
+        let json = r#"{"resource":"config","fault":"pinned to version 3"}"#;
+        let read: RefusedResource = serde_json::from_str(json).unwrap();
+        assert_eq!((&*read.fault, &*read.reason), ("pinned to version 3", ""));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! This crate does no I/O. Nodes of different versions exchange these types as JSON, so every field
 //! has a default and unknown fields are ignored.
 
+pub mod cause;
 mod digest;
 pub mod doctor;
 pub mod event;
@@ -17,6 +18,4 @@ mod search;
 pub mod sites;
 pub mod tracker;
 pub mod view;
-
-/// Starts the text of a node's warning about a `files` root that it cannot serve.
-pub const FILES_ROOT_PREFIX: &str = "files.root ";
+pub mod voter;

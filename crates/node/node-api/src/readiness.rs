@@ -25,7 +25,7 @@ pub(crate) fn judge(status: &StatusHandle, active: &ActiveConfig, phase: Phase) 
     }
     // A server that lost its disk and founded an empty mesh must not get the old mesh's traffic.
     if let Some(warning) = status.mistaken_founding() {
-        return Readiness::NotReady(warning);
+        return Readiness::NotReady(warning.to_string());
     }
     let is_refusing = active.hold.is_some() || !active.compiled.rejected.is_empty();
     // The KeyPolicy of a new mesh serves no request.

@@ -178,7 +178,7 @@ impl ScheduledSnapshots {
                 self.stats.saved_unix.store(now, Ordering::Relaxed);
                 let path = backup.path.display().to_string();
                 if let Restorable::No(reason) = &backup.restorable {
-                    tracing::warn!(path, reason, "the snapshot lacks data keys");
+                    tracing::warn!(path, %reason, "the snapshot lacks data keys");
                 }
                 self.info
                     .audit

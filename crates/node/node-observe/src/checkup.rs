@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::{join_all, join3};
 use mesh_report::report::{Backup, Checkup, Report, ReportRequest};
+use model::reason::Explanation;
 use node_base::state::info::NodeInfo;
 use node_mesh::backup::{BackupStats, RESERVED_BYTES, Restorable};
 use node_mesh::reports::ReportPart;
@@ -84,7 +85,7 @@ impl CheckupPart {
             true => 0,
             false => options.wal_segment_bytes.unwrap_or(default_segment),
         };
-        let data = Directory::new("data", &options.data_dir, SMALL_FILES_BYTES + next_segment);
+        let data = Directory::of_data(&options.data_dir, SMALL_FILES_BYTES + next_segment);
         let snapshots = options
             .snapshots
             .iter()
@@ -120,6 +121,13 @@ impl CheckupPart {
 
     fn backup(&self) -> Option<Backup> {
         let (status, now) = (self.backups.status()?, unix_seconds(SystemTime::now()));
+        let unrestorable = status.last.as_ref().and_then(|it| match &it.restorable {
+            Restorable::Yes => None,
+            Restorable::No(Explanation { cause, remedy }) => Some(Explanation::new(
+                format!("{}: {cause}", it.path.display()),
+                remedy,
+            )),
+        });
         Some(Backup {
             interval_secs: status.interval.as_secs(),
             age_secs: status
@@ -127,10 +135,8 @@ impl CheckupPart {
                 .as_ref()
                 .map(|it| now.saturating_sub(it.saved_unix)),
             has_recovery_key: status.last.iter().any(|it| it.has_recovery_key),
-            unrestorable: status.last.and_then(|it| match it.restorable {
-                Restorable::Yes => None,
-                Restorable::No(reason) => Some(format!("{}: {reason}", it.path.display())),
-            }),
+            unrestorable: unrestorable.as_ref().map(ToString::to_string),
+            unrestorable_parts: unrestorable,
             error: status.error,
         })
     }

@@ -11,8 +11,6 @@ use serde::{Deserialize, Serialize};
 pub const REPORTED_MAX: usize = 2048;
 /// The longest id, address or version in a request.
 pub const TEXT_BYTES_MAX: usize = 200;
-/// How the reason for a hold begins.
-pub const HELD: &str = "the last healthy instance is not restarted";
 /// The failed versions that are remembered, for nodes that run an earlier config.
 const FAILURES_MAX: usize = 4;
 
@@ -103,6 +101,7 @@ impl Permit {
             .instances()
             .filter(|it| it.phase() == Phase::Waiting)
             .find_map(|it| call.hold(it));
+        let is_held = held.is_some() && failure.is_none() && self.restart.is_none();
         let waiting = match (failure, &self.restart) {
             (Some(failed), _) => format!(
                 "{} {}; roll back or fix the Settings, or try them again with `skein restart --retry`",
@@ -114,13 +113,19 @@ impl Permit {
                 }
             ),
             (None, Some(restart)) => format!("{} is restarting", restart.subject()),
-            (None, None) => held.map_or_else(String::new, |it| format!(
- "{HELD} while the one on {} ({}) is unhealthy or unreachable; fix or stop that one, or use `skein restart --force`", it.node, it.id)),
+            (None, None) => held.map_or_else(String::new, |it| {
+                format!(
+                    "the last healthy instance is not restarted while the one on {} ({}) is \
+                     unhealthy or unreachable; fix or stop that one, or use `skein restart --force`",
+                    it.node, it.id
+                )
+            }),
         };
         CoordinateResponse {
             permitted: permitted.unwrap_or_default(),
             waiting,
             is_stopped: failure.is_some(),
+            is_held,
         }
     }
 

@@ -6,6 +6,7 @@ use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::table::Table;
 use cli_base::output::{StyledReport, TextWriter, age};
 use control_api::change::{self, RolloutState, StageState};
+use model::reason::split_not_judged;
 use serde::{Serialize, Serializer};
 
 /// Text lists this many nodes by name; JSON lists all.
@@ -47,11 +48,10 @@ impl From<change::Rollout> for Rollout {
             nodes: stage.nodes,
             detail: stage.detail,
         };
-        // The released message has no field for this list, so servers append it to the reason.
-        let (reason, fields) = rollout
-            .reason
-            .rsplit_once("not judged: ")
-            .unwrap_or((rollout.reason.as_str(), ""));
+        let (reason, not_judged) = match rollout.remarks {
+            Some(remarks) => (remarks, rollout.not_judged),
+            None => split_not_judged(&rollout.reason),
+        };
         Self {
             version: rollout.version,
             state,
@@ -60,8 +60,8 @@ impl From<change::Rollout> for Rollout {
             started_unix_seconds: rollout.started_ms / 1000,
             finished_unix_seconds: (rollout.finished_ms != 0).then_some(rollout.finished_ms / 1000),
             stages: rollout.stages.into_iter().map(stage).collect(),
-            reason: reason.trim_end_matches("; ").to_owned(),
-            not_judged: fields.split_terminator(", ").map(str::to_owned).collect(),
+            reason,
+            not_judged,
             waiting_nodes: rollout.waiting_nodes,
             confirm_remaining_seconds: (state == RolloutState::AwaitingConfirmation)
                 .then_some(rollout.confirm_remaining_ms / 1000),

@@ -49,6 +49,7 @@ fn response() -> v1::StatusResponse {
         refused: vec![v1::Refusal {
             resource: "Cluster api".into(),
             fault: "endpoints: no such host; correct it".into(),
+            ..Default::default()
         }],
         store_fault: "the store stopped: no space left on device".into(),
         ..Default::default()

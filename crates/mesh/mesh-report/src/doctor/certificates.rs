@@ -1,7 +1,7 @@
 //! The check of certificates.
 
 use super::check::{Check, failure_if, name_nodes};
-use super::facts::Facts;
+use super::facts::{Facts, Refusal};
 use crate::problem::{Code, resource_subject};
 use crate::view::{Health, Outcome};
 
@@ -40,18 +40,19 @@ pub(super) fn check(facts: &Facts) -> Check {
                 .push(resource_subject(&format!("Secret/{}", row.name)));
         }
     }
-    for text in &facts.uncovered_domains {
-        let (problem, remedy) = text.split_once("; ").unwrap_or((text, "add a certificate"));
+    for Refusal {
+        resource,
+        explanation,
+    } in &facts.uncovered_domains
+    {
         let found = check.add(
             Code::CertificateMissing,
             Outcome::Warning,
             None,
-            problem.to_owned(),
-            remedy,
+            format!("{resource}: {}", explanation.cause),
+            explanation.remedy_or("add a certificate"),
         );
-        found.about(resource_subject(
-            problem.split([':', ' ']).next().unwrap_or_default(),
-        ));
+        found.about(resource_subject(resource));
     }
     for (node, symptoms) in facts.symptoms() {
         for (resource, error) in &symptoms.unusable_certificates {

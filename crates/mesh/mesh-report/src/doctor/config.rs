@@ -13,7 +13,7 @@ const REVERTED_MS: u64 = 15 * 60 * 1000;
 pub(super) fn check(facts: &Facts) -> Check {
     let mut check = Check::new("config");
     for node in facts.live_nodes() {
-        if node.is_stale && node.voter_problem.is_none() {
+        if node.is_stale && !super::store::is_unhealthy_voter(facts, node) {
             let message = "lags behind the config".to_owned();
             let remedy = "check its log, and its connection to the servers";
             check.add(
@@ -49,17 +49,16 @@ pub(super) fn check(facts: &Facts) -> Check {
 }
 
 fn add_error(check: &mut Check, code: Code, outcome: Outcome, node: &NodeFacts, refusal: &Refusal) {
-    let Refusal { resource, error } = refusal;
-    // Config errors have the form `problem; remedy`.
-    let (problem, remedy) = error
-        .split_once("; ")
-        .unwrap_or((error, "fix the resource, or roll it back"));
+    let Refusal {
+        resource,
+        explanation,
+    } = refusal;
     let found = check.add(
         code,
         outcome,
         Some(node),
-        format!("{resource}: {problem}"),
-        remedy,
+        format!("{resource}: {}", explanation.cause),
+        explanation.remedy_or("fix the resource, or roll it back"),
     );
     // A pin or a quarantine names no resource.
     if resource.contains('/') {

@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use model::reason::Explanation;
+
 use crate::problem::Key;
-use crate::report::{Checkup, Crashes, StoreVitals, Symptoms, Vitals};
+use crate::report::{Checkup, Crashes, Port, StoreVitals, Symptoms, Vitals};
 use crate::view::{
     CertificateRow, RolloutView, ServiceInstances, ServiceSettings, VersionSummary, Xds,
 };
+use crate::voter::{self, Evidence, Fresh, VoterState};
 
 /// What the checks examine.
 #[derive(Debug, Clone, Default)]
@@ -30,10 +33,8 @@ pub struct Facts {
     pub has_quorum: bool,
     /// The number of voters.
     pub voters: usize,
-    /// How many more of them may fail.
-    pub failure_tolerance: usize,
     /// Set if the measuring node has founded an empty mesh at the address of another mesh's server.
-    pub mistaken_founding: Option<String>,
+    pub mistaken_founding: Option<Explanation>,
     /// Whether a change of the voters is in flight.
     pub is_changing_voters: bool,
     /// Whether the leader has yet to commit the migration of the config.
@@ -47,9 +48,9 @@ pub struct Facts {
     /// Every certificate.
     pub certificates: Vec<CertificateRow>,
     /// Served domains that have no certificate, as `problem; remedy`.
-    pub uncovered_domains: Vec<String>,
-    /// What teams use outside their namespaces without consent, as `problem; remedy`.
-    pub boundary_errors: Vec<String>,
+    pub uncovered_domains: Vec<Refusal>,
+    /// What teams use outside their namespaces without consent.
+    pub boundary_errors: Vec<Refusal>,
     /// The xDS ports and their clients.
     pub xds: Xds,
     /// Every Service.
@@ -102,8 +103,8 @@ pub struct NodeFacts {
     pub is_down: bool,
     /// Whether gossip has lost it although it runs.
     pub is_unseen: bool,
-    /// Why it does not count as a voter although it runs.
-    pub voter_problem: Option<String>,
+    /// For a voter, what was known before the measurements.
+    pub voter: Evidence,
     /// Its recent crashes, by its last report if it has just crashed again.
     pub crashes: Option<Crashes>,
     /// The results of its own tests.
@@ -132,20 +133,28 @@ pub struct NodeFacts {
     pub probe: Option<Probe>,
 }
 
-/// Config that a node does not use.
-#[derive(Debug, Clone, Default)]
+/// A resource that a node does not use, or that has another problem.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Refusal {
     /// Its name.
     pub resource: String,
-    /// The reason, as `problem; remedy`.
-    pub error: String,
+    /// The problem and its remedy.
+    pub explanation: Explanation,
 }
 
 impl Refusal {
-    /// Copies both texts.
+    /// For an error that has only a sentence.
     pub fn new(resource: &str, error: &str) -> Self {
-        let (resource, error) = (resource.to_owned(), error.to_owned());
-        Self { resource, error }
+        Self::explained(resource, Explanation::from_sentence(error))
+    }
+
+    /// Copies the name.
+    pub fn explained(resource: &str, explanation: Explanation) -> Self {
+        let resource = resource.to_owned();
+        Self {
+            resource,
+            explanation,
+        }
     }
 }
 
@@ -170,7 +179,54 @@ impl Probe {
     }
 }
 
+impl NodeFacts {
+    /// [`Self::voter`], with the measurements.
+    fn voter_evidence(&self) -> Evidence {
+        let dials = self.checkup.iter().flat_map(|it| &it.dials);
+        let failed = dials.filter(|it| it.target.port == Port::Peer && it.error.is_some());
+        let fresh = match (&self.missing, self.probe.map(|it| it.vitals)) {
+            (Some(reason), _) => Fresh::Missing(reason.clone()),
+            (None, None) => Fresh::Missing("did not respond".to_owned()),
+            (None, Some(vitals)) if vitals.store.is_none() || vitals.is_out_of_raft => {
+                Fresh::OutOfRaft
+            }
+            (None, Some(_)) => Fresh::InRaft {
+                unreached: failed.map(|it| it.target.node.clone()).collect(),
+            },
+        };
+        Evidence {
+            name: self.name.clone(),
+            is_down: self.is_down,
+            is_disk_full: self.checkup.iter().any(Checkup::is_data_directory_full),
+            crashes: self.crashes,
+            fresh: Some(fresh),
+            ..self.voter.clone()
+        }
+    }
+}
+
 impl Facts {
+    /// Every voter, with its state.
+    pub(super) fn voter_states(&self) -> Vec<(&NodeFacts, VoterState)> {
+        let voters = || self.nodes.iter().filter(|it| it.role == NodeRole::Voter);
+        let evidence = Vec::from_iter(voters().map(NodeFacts::voter_evidence));
+        voters().zip(voter::judge(&evidence)).collect()
+    }
+
+    /// `None` unless `node` is a voter.
+    pub(super) fn voter_state(&self, node: &NodeFacts) -> Option<VoterState> {
+        let states = (node.role == NodeRole::Voter).then(|| self.voter_states())?;
+        let (_, state) = states.into_iter().find(|(it, _)| it.name == node.name)?;
+        Some(state)
+    }
+
+    /// How many more voters may fail.
+    pub(super) fn failure_tolerance(&self) -> usize {
+        let states = self.voter_states();
+        let working = states.iter().filter(|(_, state)| state.is_working());
+        working.count().saturating_sub(self.voters / 2 + 1)
+    }
+
     /// A server that cannot follow, as when its own disk hangs, has only the others' word for this.
     pub(super) fn mesh_has_quorum(&self) -> bool {
         let is_other_server =

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use super::check::{Check, failure_if};
 use super::facts::{Facts, NodeFacts, NodeRole};
-use super::store::lost_log_remedy;
+use super::store::{is_unhealthy_voter, lost_log_remedy};
 use crate::problem::Code;
 use crate::report::{CRASH_WINDOW, Crashes, ErrorKind, Symptoms};
 use crate::view::Outcome;
+use crate::voter::CRASHES_MIN;
 
 /// A clock offset that makes logs and events misleading.
 const CLOCK_WARNING_MS: u64 = 1_000;
@@ -15,8 +16,6 @@ const CLOCK_WARNING_MS: u64 = 1_000;
 const CLOCK_FAILURE_MS: u64 = 30_000;
 /// The share of its workers' time, and of its open files, that a node may use.
 const USAGE_PERCENT_MAX: u64 = 80;
-/// The restarts without a clean stop, within [`CRASH_WINDOW`], that are a problem.
-pub(super) const CRASHES_MIN: usize = 5;
 
 pub(super) fn check(facts: &Facts) -> Check {
     let mut check = Check::new("nodes");
@@ -42,19 +41,18 @@ pub(super) fn check(facts: &Facts) -> Check {
         }
         let founding = facts.mistaken_founding.as_ref();
         if let Some(error) = founding.filter(|_| node.name == facts.measured_from) {
-            let (problem, remedy) = error.split_once("; ").unwrap_or((error, "see its log"));
             check.add(
                 Code::NodeError,
                 Outcome::Failure,
                 Some(node),
-                problem.to_owned(),
-                remedy,
+                error.cause.clone(),
+                &error.remedy,
             );
         } else if node.has_lost_log {
             let message = "the store stopped: its log was deleted or moved".to_owned();
             check.warn(Code::StoreStopped, node, message, lost_log_remedy(facts));
         } else if let Some(error) = &node.error {
-            add_error(&mut check, node, error.clone());
+            add_error(&mut check, facts, node, error.clone());
         }
         if let Some(reason) = &node.missing {
             let remedy = match node.role {
@@ -114,7 +112,7 @@ fn add_crashes(check: &mut Check, node: &NodeFacts) {
     check.warn(Code::NodeCrashing, node, message, remedy);
 }
 
-fn add_error(check: &mut Check, node: &NodeFacts, error: String) {
+fn add_error(check: &mut Check, facts: &Facts, node: &NodeFacts, error: String) {
     let remedy = "see its log for details";
     match node
         .symptoms
@@ -131,7 +129,7 @@ fn add_error(check: &mut Check, node: &NodeFacts, error: String) {
         ErrorKind::PortFiles => check.warn(Code::CertificateUnusable, node, error, remedy),
         ErrorKind::PortExpiry => check.advise(Outcome::Warning, Some(node), error, remedy),
         // The problem `voter-unhealthy` quotes it.
-        ErrorKind::Other if node.voter_problem.is_some() => {
+        ErrorKind::Other if is_unhealthy_voter(facts, node) => {
             check.advise(Outcome::Warning, Some(node), error, remedy)
         }
         ErrorKind::Other => check.warn(Code::NodeError, node, error, remedy),

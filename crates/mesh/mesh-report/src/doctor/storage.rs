@@ -1,5 +1,7 @@
 //! The checks of what nodes write: free disk space, log files and backups.
 
+use model::reason::split_remedy;
+
 use super::check::{Check, failure_if};
 use super::facts::Facts;
 use crate::problem::Code;
@@ -16,7 +18,7 @@ pub(super) fn disks(facts: &Facts) -> Check {
         for disk in &checkup.disks {
             let (directory, free) = (&disk.directory, disk.free_bytes >> 20);
             least = Some(least.unwrap_or(free).min(free));
-            let spare = disk.free_bytes.checked_sub(disk.needed_bytes);
+            let spare = disk.free_bytes.saturating_sub(disk.needed_bytes);
             if let Some(error) = &disk.error {
                 let message = format!("its {directory} cannot be used: {error}");
                 check.add(
@@ -26,13 +28,17 @@ pub(super) fn disks(facts: &Facts) -> Check {
                     message,
                     "repair the directory or its file system",
                 );
-            } else if spare.is_none_or(|it| it < SPARE_BYTES_MIN.min(disk.total_bytes / 10)) {
+            } else if disk.is_full() || spare < SPARE_BYTES_MIN.min(disk.total_bytes / 10) {
                 let needed = disk.needed_bytes.div_ceil(1 << 20);
                 let message =
                     format!("its {directory} has {free} MiB free, and needs at least {needed} MiB");
                 check.add(
-                    spare.map_or(Code::DiskFull, |_| Code::DiskLow),
-                    failure_if(spare.is_none()),
+                    if disk.is_full() {
+                        Code::DiskFull
+                    } else {
+                        Code::DiskLow
+                    },
+                    failure_if(disk.is_full()),
                     Some(node),
                     message,
                     "free space on that disk, or enlarge it",
@@ -96,7 +102,7 @@ pub(super) fn backups(facts: &Facts) -> Check {
             .filter_map(|(node, it)| Some((node, it.backup.as_ref()?)))
     };
     for (node, backup) in scheduled() {
-        let mut add = |code, outcome, message, remedy| {
+        let mut add = |code, outcome, message, remedy: &str| {
             _ = check.add(code, outcome, Some(node), message, remedy)
         };
         let due = backup
@@ -128,12 +134,13 @@ pub(super) fn backups(facts: &Facts) -> Check {
             );
         }
         if let Some(reason) = &backup.unrestorable {
-            let (problem, remedy) = reason.split_once("; ").unwrap_or((reason, remedy));
+            let parts = backup.unrestorable_parts.clone();
+            let parts = parts.unwrap_or_else(|| split_remedy(reason));
             add(
                 Code::BackupUnrestorable,
                 failure_if(backup.has_recovery_key),
-                problem.to_owned(),
-                remedy,
+                parts.cause.clone(),
+                parts.remedy_or(remedy),
             );
         }
     }

@@ -10,6 +10,7 @@ use crate::report::{Backup, Checkup, Dial, DialTarget, Disk, Port, StoreVitals, 
 use crate::view::{
     CertificateRow, Health, InstanceHealth, InstanceRow, Outcome, ServiceInstances, Xds,
 };
+use crate::voter::VoterState;
 
 pub(super) fn healthy() -> Facts {
     let store = StoreVitals {
@@ -39,7 +40,6 @@ pub(super) fn healthy() -> Facts {
         xds: Xds::default(),
         has_quorum: true,
         voters: 3,
-        failure_tolerance: 1,
         nodes: ["n1", "n2", "n3"].map(node).into(),
         ..Facts::default()
     }
@@ -73,16 +73,19 @@ fn a_healthy_mesh_passes_every_check() {
 
 #[test]
 fn having_no_failures_left_fails_unless_the_mesh_is_that_small() {
-    let degraded = problems(|it| (it.failure_tolerance, it.nodes[2].is_down) = (0, true));
+    let degraded = problems(|it| it.nodes[2].is_down = true);
     assert_eq!(degraded, ["quorum Failure -", "nodes Warning n3"]);
-    let single = problems(|it| (it.failure_tolerance, it.voters) = (0, 1));
+    let single = problems(|it| {
+        it.nodes.truncate(1);
+        it.voters = 1;
+    });
     assert_eq!(single, ["quorum Warning -"]);
 }
 
 #[test]
 fn a_lost_quorum_names_the_voters_that_are_down_and_suggests_no_removal() {
     let mut facts = healthy();
-    (facts.has_quorum, facts.failure_tolerance) = (false, 0);
+    facts.has_quorum = false;
     (facts.nodes[1].is_down, facts.nodes[2].is_down) = (true, true);
     let findings = format!("{:?}", examine(&facts).findings);
     let cause = "no quorum: n2 and n3 are down, so reads and writes through n1 fail";
@@ -240,13 +243,27 @@ fn dial_n2(facts: &mut Facts, from: usize, port: Port, error: Option<&str>) {
 
 #[test]
 fn an_empty_mesh_in_the_place_of_a_server_fails() {
-    let found = problems(|it| it.mistaken_founding = Some("another mesh calls; join it".into()));
+    let found = problems(|it| {
+        it.mistaken_founding = Some(model::reason::Explanation::new(
+            "another mesh calls",
+            "join it",
+        ))
+    });
     assert_eq!(found, ["nodes Failure n1"]);
 }
 
 #[test]
 fn an_unhealthy_voter_fails_even_with_failures_left() {
-    let found = problems(|it| it.nodes[1].voter_problem = Some("it lags".into()));
+    let found = problems(|it| {
+        let spare = |name: &str| NodeFacts {
+            name: name.to_owned(),
+            ..it.nodes[0].clone()
+        };
+        let spares = ["n4", "n5"].map(spare);
+        it.nodes.extend(spares);
+        it.voters = 5;
+        it.nodes[1].voter.raft = VoterState::Lagging;
+    });
     assert_eq!(found, ["quorum Failure n2"]);
 }
 
@@ -320,6 +337,7 @@ fn a_disk_warns_when_nearly_full_and_fails_without_space_for_the_next_files() {
             free_bytes: free << 20,
             total_bytes: total << 20,
             needed_bytes: 64 << 20,
+            holds_data: Some(false),
             ..Disk::default()
         };
         problems(|it| checkup(it, 1).disks.push(disk))
@@ -402,7 +420,7 @@ fn obstacles(change: fn(&mut Facts, &mut InstanceRow)) -> String {
 fn a_node_can_stop_only_on_evidence_that_the_others_work() {
     assert_eq!(obstacles(|_, _| ()), "");
     assert_eq!(
-        obstacles(|it, _| it.nodes[2].voter_problem = Some("lags".into())),
+        obstacles(|it, _| it.nodes[2].voter.raft = VoterState::Lagging),
         ""
     );
     assert_eq!(
@@ -410,7 +428,7 @@ fn a_node_can_stop_only_on_evidence_that_the_others_work() {
         ""
     );
     assert_eq!(
-        obstacles(|it, _| it.nodes[1].voter_problem = Some("lags".into())),
+        obstacles(|it, _| it.nodes[1].voter.raft = VoterState::Lagging),
         "quorum"
     );
     assert_eq!(

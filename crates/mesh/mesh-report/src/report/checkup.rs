@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use model::reason::Explanation;
 use serde::{Deserialize, Serialize};
 
 /// A port that nodes call on each other.
@@ -75,6 +76,14 @@ pub struct Checkup {
     pub login_errors: Vec<LoginError>,
 }
 
+impl Checkup {
+    /// Whether the data directory has no space for the next files, or cannot be written.
+    pub fn is_data_directory_full(&self) -> bool {
+        let mut disks = self.disks.iter().enumerate();
+        disks.any(|(index, disk)| disk.holds_data.unwrap_or(index == 0) && disk.is_full())
+    }
+}
+
 /// The latest error of an `oidc` filter that has had no success since.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -93,6 +102,8 @@ pub struct LoginError {
 pub struct Disk {
     /// The directory's purpose and path, such as `data directory /var/lib/skein`.
     pub directory: String,
+    /// Whether it is the data directory. 0.6 does not report that, but lists it first.
+    pub holds_data: Option<bool>,
     /// The space that is available without privileges.
     pub free_bytes: u64,
     /// Its size.
@@ -101,6 +112,13 @@ pub struct Disk {
     pub needed_bytes: u64,
     /// What prevents writing, other than a lack of bytes.
     pub error: Option<String>,
+}
+
+impl Disk {
+    /// Whether it has the problem `disk-full`.
+    pub(crate) fn is_full(&self) -> bool {
+        self.error.is_some() || self.free_bytes < self.needed_bytes
+    }
 }
 
 /// The state of a server's scheduled snapshots.
@@ -115,6 +133,8 @@ pub struct Backup {
     pub has_recovery_key: bool,
     /// Why that one cannot be restored completely, as `problem; remedy`.
     pub unrestorable: Option<String>,
+    /// The parts of that sentence. Version 0.6 does not send them.
+    pub unrestorable_parts: Option<Explanation>,
     /// Why the last attempt failed.
     pub error: Option<String>,
 }

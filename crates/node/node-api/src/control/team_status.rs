@@ -6,6 +6,7 @@
 use control_api::{LOST_LOG_WARNING, VOTER_WARNING, v1};
 use mesh_report::scope::namespace_of;
 use mesh_report::sites;
+use model::reason::ConfigReason;
 
 /// It has a namespace, so that `apply --wait` takes it for another writer's.
 const HIDDEN_NAME: &str = "_shared/hidden";
@@ -37,8 +38,13 @@ pub(super) fn restrict(node: &mut v1::NodeStatus, may_read: &impl Fn(&str) -> bo
         if let Some((kind, name)) = refusal.resource.split_once('/')
             && !is_visible(name)
         {
-            refusal.resource = format!("{kind}/{HIDDEN_NAME}");
-            HIDDEN_ERROR.clone_into(&mut refusal.fault);
+            *refusal = v1::Refusal {
+                resource: format!("{kind}/{HIDDEN_NAME}"),
+                fault: HIDDEN_ERROR.to_owned(),
+                reason: ConfigReason::Other.code().to_owned(),
+                cause: HIDDEN_ERROR.to_owned(),
+                ..Default::default()
+            };
         }
     }
     node.warnings.retain(|it| {
@@ -79,6 +85,9 @@ mod tests {
         let refusal = |name: &str| v1::Refusal {
             resource: name.to_owned(),
             fault: name.to_owned(),
+            cause: name.to_owned(),
+            remedy: name.to_owned(),
+            ..Default::default()
         };
         let refused = ["config", "Secret/shop/tls", "Secret/bank/tls"].map(refusal);
         let mut node = v1::NodeStatus {
@@ -91,5 +100,6 @@ mod tests {
         assert_eq!(node.refused[..2], refused[..2]);
         assert_eq!(node.refused[2].resource, "Secret/_shared/hidden");
         assert_eq!(node.refused[2].fault, HIDDEN_ERROR);
+        assert!(!format!("{:?}", node.refused).contains("bank"));
     }
 }

@@ -4,6 +4,7 @@ use std::fmt;
 
 use mesh_gossip::{NodeState, RefusedResource};
 use model::ConfigRevision;
+use model::reason::{ConfigReason, Explanation};
 use serde::{Deserialize, Serialize};
 
 /// The resource name under which a node refuses a config as a whole.
@@ -49,25 +50,37 @@ pub enum Hold {
 impl Hold {
     /// The form in which the status shows the hold of a node that runs `active`.
     pub fn refusal(self, active: ConfigRevision) -> RefusedResource {
-        let fault = match self {
-            Self::Pinned(pinned) if pinned == active => format!(
-                "pinned to version {pinned}; run `skein config unpin` on this node to follow the \
-                 mesh again"
+        let (reason, cause, remedy) = match self {
+            Self::Pinned(pinned) if pinned == active => (
+                ConfigReason::Pinned,
+                format!("pinned to version {pinned}"),
+                "run `skein config unpin` on this node to follow the mesh again",
             ),
-            Self::Pinned(pinned) => format!(
-                "pinned to version {pinned}, which is not on disk; run `skein config unpin` on \
-                 this node, or pin another version"
+            Self::Pinned(pinned) => (
+                ConfigReason::Pinned,
+                format!("pinned to version {pinned}, which is not on disk"),
+                "run `skein config unpin` on this node, or pin another version",
             ),
             Self::Quarantined(Quarantine {
                 revision, failure, ..
-            }) => format!(
-                "version {revision} is quarantined after repeated failures ({failure}); roll it \
-                 back or apply a fix, or retry it with `skein config unpin` on this node"
+            }) => (
+                ConfigReason::Quarantined(revision.0),
+                format!("version {revision} is quarantined after repeated failures ({failure})"),
+                "roll it back or apply a fix, or retry it with `skein config unpin` on this node",
             ),
         };
-        let resource = RESOURCE.to_owned();
-        RefusedResource { resource, fault }
+        RefusedResource::new(RESOURCE.to_owned(), reason, Explanation::new(cause, remedy))
     }
+}
+
+/// The form in which the status shows that a worker has crashed on a node that runs `active`.
+pub fn worker_crash(active: ConfigRevision) -> RefusedResource {
+    let cause = format!("a worker crashed at version {active}");
+    RefusedResource::new(
+        RESOURCE.to_owned(),
+        ConfigReason::WorkerCrashed(active.0),
+        Explanation::new(cause, "see this node's log"),
+    )
 }
 
 /// Why the node with this state refuses the mesh's config as a whole, if it does.

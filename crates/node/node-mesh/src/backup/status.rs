@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
+use model::reason::Explanation;
 use node_trust::secrets::envelope::KeyEnvelope;
 use node_trust::secrets::missing::Undecryptable;
 use parking_lot::Mutex;
@@ -45,7 +46,7 @@ pub struct LastBackup {
 pub enum Restorable {
     Yes,
     /// The cause and the remedy.
-    No(String),
+    No(Explanation),
 }
 
 impl BackupStats {
@@ -66,15 +67,14 @@ impl LastBackup {
         let has_recovery_key = envelope.is_some();
         let problem = match envelope {
             Some(envelope) => envelope.missing.map(|missing| {
-                format!(
-                    "this server lacked the data key of {missing}; check that it reaches the \
-                     leader, and apply any Secret whose key is lost again"
-                )
+                Explanation::new(format!("this server lacked the data key of {missing}"), "check that it reaches the leader, and apply any Secret whose key is lost again")
             }),
             None => Undecryptable::find(image, None).summary().map(|_| {
-                "it was saved without a recovery key, so it needs a copy of `data-keys` from the \
-                 same time; run `skein snapshot key create FILE`"
-                    .to_owned()
+                Explanation::new(
+                    "it was saved without a recovery key, so it needs a copy of `data-keys` from the \
+                     same time",
+                    "run `skein snapshot key create FILE`",
+                )
             }),
         };
         Self {

@@ -12,6 +12,7 @@ use mesh_gossip::{LISTENERS_MAX, Liveness, Peers};
 use mesh_report::report::{
     ChangeChecks, CheckFinding, Report, ReportRequest, WINDOW_MAX, XdsReport,
 };
+use model::reason::ConfigReason;
 use model::{ConfigRevision, NodeId, NodeName};
 use node_base::state::hold;
 use node_base::state::info::NodeInfo;
@@ -334,12 +335,12 @@ impl Track {
         let resources = resources.map(|it| (it.resource.clone(), it.fault.clone()));
         let listeners = status.listeners.iter().filter(|it| !it.fault.is_empty());
         let listeners = listeners.map(|it| (format!("Listener/{}", it.name), it.fault.clone()));
-        let failure = held(status).filter(|reason| is_caused_by(reason, versions.staged.0));
+        let failure = held(status).filter(|it| is_caused_by(it, versions.staged.0));
         rollout::Report {
             incarnation: self.generation,
             is_clean_start: self.is_clean_start,
             has_applied: versions.has_change(ConfigRevision(status.config_revision)),
-            failure: failure.map(str::to_owned),
+            failure: failure.map(|it| it.fault.clone()),
             refused: resources.chain(listeners).collect(),
             ..rollout::Report::default()
         }
@@ -374,7 +375,7 @@ fn gossiped(sources: &Sources, rollout: &Rollout) -> Vec<Gossiped> {
             labels,
             is_leader: status.role() == v1::Role::Leader,
             is_excused: peer.is_some_and(|peer| peer.liveness == Liveness::Left)
-                || held(&status).is_some_and(|reason| !is_caused_by(reason, version)),
+                || held(&status).is_some_and(|it| !is_caused_by(it, version)),
             report: None,
         };
         let generation = match status.id == sources.info.id.0 {
@@ -456,21 +457,17 @@ fn xds_refusals(xds: &XdsReport) -> impl Iterator<Item = (String, String)> {
 }
 
 /// Why the node refuses the mesh's config as a whole, if it does.
-fn held(status: &v1::NodeStatus) -> Option<&str> {
-    let refusal = status
+fn held(status: &v1::NodeStatus) -> Option<&v1::Refusal> {
+    status
         .refused
         .iter()
-        .find(|it| it.resource == hold::RESOURCE)?;
-    Some(&refusal.fault)
+        .find(|it| it.resource == hold::RESOURCE)
 }
 
 /// Whether a node is held because `version` failed there, and not by a pin or an earlier version.
-/// Gossip carries only the text, which names the revision.
-fn is_caused_by(reason: &str, version: u64) -> bool {
-    let mut numbers = reason
-        .split([' ', ';'])
-        .filter_map(|word| word.parse::<u64>().ok());
-    !reason.starts_with("pinned") && numbers.next().is_some_and(|failed| failed >= version)
+fn is_caused_by(hold: &v1::Refusal, version: u64) -> bool {
+    let reason = ConfigReason::decode(&hold.reason, hold.failed_version, &hold.fault);
+    reason.failed_version().is_some_and(|it| it >= version)
 }
 
 #[cfg(test)]

@@ -114,6 +114,7 @@ impl RolloutService {
             let is_waiting = |name: &String| name.parse().is_ok_and(|name| !rollout.runs(&name));
             waiting_nodes.extend(names.filter(is_waiting));
         }
+        let (remarks, not_judged) = (remarks(rollout, now), rollout.not_judged());
         pb::Rollout {
             version: rollout.change.version,
             state: state(rollout).into(),
@@ -126,7 +127,9 @@ impl RolloutService {
                 0
             },
             stages: rollout.stages.iter().map(stage).collect(),
-            reason: reason(rollout, now),
+            reason: reason(&remarks, &not_judged),
+            remarks: Some(remarks),
+            not_judged,
             waiting_nodes,
             confirm_remaining_ms: u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX),
             undone_by: rollout.reverted_in.unwrap_or(0),
@@ -134,17 +137,22 @@ impl RolloutService {
     }
 }
 
-/// The released message takes no new field, so the reason carries all remarks.
-fn reason(rollout: &Rollout, now_ms: u64) -> String {
+/// Both as one sentence, which the commands of 0.6 split again.
+fn reason(remarks: &str, not_judged: &[String]) -> String {
+    match (remarks, not_judged) {
+        (_, []) => remarks.to_owned(),
+        ("", _) => format!("not judged: {}", not_judged.join(", ")),
+        _ => format!("{remarks}; not judged: {}", not_judged.join(", ")),
+    }
+}
+
+fn remarks(rollout: &Rollout, now_ms: u64) -> String {
     let own = (rollout.revert_problem()).unwrap_or_else(|| rollout.reason.clone());
     let watch = rollout.watched_until_ms(now_ms).map(|until_ms| {
         let minutes = until_ms.saturating_sub(now_ms).div_ceil(60_000);
         format!("it is watched for late harm for up to {minutes}m")
     });
-    let fields = Some(rollout.not_judged()).filter(|it| !it.is_empty());
-    // Last, because the CLI splits it off.
-    let fields = fields.map(|it| format!("not judged: {}", it.join(", ")));
-    let parts = [Some(own), rollout.late_warning(), watch, fields];
+    let parts = [Some(own), rollout.late_warning(), watch];
     Vec::from_iter(parts.into_iter().flatten().filter(|it| !it.is_empty())).join("; ")
 }
 
@@ -299,4 +307,17 @@ fn detail(stage: &Stage) -> String {
     let remarks = [&stage.note, &stage.evidence].into_iter();
     parts.extend(remarks.filter(|it| !it.is_empty()).cloned());
     parts.join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_commands_of_0_6_can_split_the_reason() {
+        for remarks in ["", "it failed; it is watched"] {
+            for fields in [vec![], vec!["a b".to_owned(), "c d".to_owned()]] {
+                let split = model::reason::split_not_judged(&super::reason(remarks, &fields));
+                assert_eq!(split, (remarks.to_owned(), fields));
+            }
+        }
+    }
 }

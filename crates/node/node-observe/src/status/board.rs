@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Instant, SystemTime};
 
-use control_api::{VOTER_WARNING, v1};
+use control_api::v1;
 use mesh_gossip::{Liveness, NodeMetadata, Peers, Via, VoterInfo};
 use mesh_identity::{IdentityRecord, record_key};
 use model::{ConfigRevision, HostPort, MeshId, NodeId};
@@ -49,7 +49,9 @@ pub(crate) struct Inputs<'a> {
 impl StatusBoard {
     /// The status of the mesh.
     pub(crate) fn status(&self, inputs: &Inputs<'_>) -> v1::StatusResponse {
-        let leader = inputs.raft.leader.as_ref().map(|leader| leader.id);
+        // Raft keeps the role of a leader that has lost its quorum, but it leads nothing.
+        let leader = inputs.raft.leader.as_ref().filter(|_| inputs.raft.quorum);
+        let leader = leader.map(|leader| leader.id);
         let (mesh_id, committed) = (inputs.raft.mesh_id, inputs.image.config_revision());
         self.record_revisions(mesh_id, committed, inputs.peers, inputs.now);
         let (revisions, waiting) = (self.clock(), self.waiting());
@@ -83,8 +85,8 @@ impl StatusBoard {
                 .peers
                 .peer(voter.id)
                 .is_some_and(|it| it.liveness == Liveness::Left);
-            if let Some(node) = nodes.get_mut(&voter.id).filter(|_| !has_left) {
-                voters::apply(voter, node);
+            if let Some(node) = nodes.get_mut(&voter.id) {
+                voters::apply(voter, has_left, node);
             }
         }
         let identities = self.identities.list(inputs.image, record_key::IDENTITIES);
@@ -197,13 +199,7 @@ fn without_store(inputs: &Inputs<'_>) -> BTreeSet<NodeId> {
 
 fn describe(metadata: &NodeMetadata, since: SystemTime) -> v1::NodeStatus {
     let (identity, state) = (&metadata.identity, &metadata.state);
-    // For a server that is not known to vote, such as this one while its store opens.
-    let opening = state.startup.iter().filter(|_| state.store_stopped);
-    let opening = opening.map(|reason| v1::Warning {
-        about: VOTER_WARNING.to_owned(),
-        fault: reason.clone(),
-    });
-    v1::NodeStatus {
+    let mut node = v1::NodeStatus {
         name: identity.name.to_string(),
         id: identity.node_id.0,
         config_revision: state.config_revision.0,
@@ -213,12 +209,18 @@ fn describe(metadata: &NodeMetadata, since: SystemTime) -> v1::NodeStatus {
         addresses: Some(addresses(metadata)),
         listeners: state.listeners.iter().map(listener).collect(),
         refused: state.refused.iter().map(refusal).collect(),
-        warnings: opening.chain(state.warnings.iter().map(warning)).collect(),
+        warnings: state.warnings.iter().map(warning).collect(),
         store_fault: state.store_fault.clone().unwrap_or_default(),
+        store_failed: Some(state.store_stopped && state.startup.is_none()),
         since: unix_seconds(since),
         load_percent: u32::from(state.load_percent),
         ..v1::NodeStatus::default()
+    };
+    // For a server that is not known to vote, such as this one while its store opens.
+    if let Some(reason) = state.startup.as_deref().filter(|_| state.store_stopped) {
+        voters::set_state(&mut node, v1::VoterState::Starting.into(), Some(reason));
     }
+    node
 }
 
 /// The addresses that a node advertises; empty strings for unknown ones.
@@ -251,10 +253,14 @@ fn listener(info: &mesh_gossip::ListenerInfo) -> v1::ListenerStatus {
     status
 }
 
-fn refusal(refused: &mesh_gossip::RefusedResource) -> v1::Refusal {
+pub(crate) fn refusal(refused: &mesh_gossip::RefusedResource) -> v1::Refusal {
     v1::Refusal {
         resource: refused.resource.clone(),
         fault: refused.fault.clone(),
+        reason: refused.reason.clone(),
+        failed_version: refused.failed_version.unwrap_or_default(),
+        cause: refused.explanation.cause.clone(),
+        remedy: refused.explanation.remedy.clone(),
     }
 }
 

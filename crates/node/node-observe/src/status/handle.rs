@@ -1,13 +1,14 @@
 //! A read-only view of the whole node, from which all status reports are built.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
 use control_api::{LOST_LOG_WARNING, v1};
 use lifecycle::TaskFailure;
-use mesh_gossip::{Gossip, NodeMetadata, NodeState, Peers, QuorumInfo, RefusedResource, Warning};
+use mesh_gossip::{Gossip, NodeMetadata, NodeState, Peers, RefusedResource, Warning};
+use mesh_report::voter::Evidence;
 use model::ConfigRevision;
+use model::reason::{ConfigReason, Explanation};
 use node_base::net::certificates::Certificates;
 use node_base::state::active_config::ActiveConfig;
 use node_base::state::hold;
@@ -65,6 +66,8 @@ pub struct MeshHealth {
     pub status: v1::StatusResponse,
     /// On an agent, only the leader and the voters' ids are set.
     pub(crate) raft: RaftStatus,
+    /// The evidence about each of `raft.voters`. Empty on an agent.
+    pub(crate) voters: Vec<Evidence>,
     pub failure_tolerance: Option<usize>,
 }
 
@@ -73,8 +76,7 @@ pub struct MeshHealth {
 pub struct StatusHandle {
     pub(super) sources: Arc<StatusSources>,
     pub(super) board: Arc<StatusBoard>,
-    /// The names of the servers whose client ports were blocked when they were last dialed.
-    pub(crate) blocked_servers: Arc<Mutex<BTreeSet<String>>>,
+    pub(crate) surveyed: Arc<Mutex<voters::Surveyed>>,
 }
 
 impl StatusHandle {
@@ -82,7 +84,7 @@ impl StatusHandle {
         Self {
             sources: Arc::new(sources),
             board: Arc::default(),
-            blocked_servers: Arc::default(),
+            surveyed: Arc::default(),
         }
     }
 
@@ -96,11 +98,7 @@ impl StatusHandle {
             .states()
             .any(|it| it == WorkerState::Crashed)
         {
-            let version = active.revision();
-            refused.push(RefusedResource {
-                resource: hold::RESOURCE.to_owned(),
-                fault: format!("a worker crashed at version {version}; see this node's log"),
-            });
+            refused.push(hold::worker_crash(active.revision()));
         }
         let load_percent = sources.load.borrow().published_percent;
         let identity = metadata::identity(&sources.info, sources.gossip.address());
@@ -133,26 +131,14 @@ impl StatusHandle {
             load_percent,
             challenge_revision: *sources.challenge_revision.borrow(),
             certificates_valid_from: sources.service_certificates.valid_from(),
-            quorum: leading.map(|raft| self.judge_voters(&raft, &peers)),
+            quorum: leading.map(|raft| voters::judge(&raft, &self.voter_evidence(&raft, &peers))),
         };
         NodeMetadata { identity, state }
     }
 
-    fn judge_voters(&self, raft: &RaftStatus, peers: &Peers) -> QuorumInfo {
-        let gossiped = peers.alive().filter_map(|peer| {
-            let NodeMetadata { identity, state } = &peer.metadata;
-            // Without a leader it cannot catch up, which adds nothing.
-            let startup = state.startup.as_deref();
-            let startup = startup.filter(|_| raft.quorum || state.store_stopped)?;
-            Some((identity.node_id, startup))
-        });
-        let own = self.sources.store.state().startup().filter(|_| raft.quorum);
-        let evidence = voters::Evidence {
-            raft,
-            starting: gossiped.chain(own.map(|it| (raft.id, it))).collect(),
-            blocked: &self.blocked_servers.lock(),
-        };
-        voters::judge(&evidence)
+    fn voter_evidence(&self, raft: &RaftStatus, peers: &Peers) -> Vec<Evidence> {
+        let startup = self.sources.store.state().startup();
+        voters::gather(raft, startup, peers, &self.surveyed.lock())
     }
 
     /// The status of every node, as seen from this one.
@@ -167,9 +153,10 @@ impl StatusHandle {
         let store = self.sources.store.get();
         let not_open = || RaftStatus::not_open(info.id, info.mesh_id());
         let mut raft = store.as_ref().map_or_else(not_open, Store::status);
+        let evidence = self.voter_evidence(&raft, &peers);
         let quorum = match info.is_agent() {
             true => voters::adopt_gossiped(&peers, &mut raft).unwrap_or_default(),
-            false => self.judge_voters(&raft, &peers),
+            false => voters::judge(&raft, &evidence),
         };
         let mut status = self.board.status(&Inputs {
             local: &self.metadata(),
@@ -187,6 +174,7 @@ impl StatusHandle {
             failure_tolerance: control_api::failure_tolerance(&status, &voters),
             status,
             raft,
+            voters: evidence,
         }
     }
 
@@ -238,7 +226,7 @@ impl StatusHandle {
 
     /// Set while another mesh takes this node's address for one of its own, and no user has
     /// configured this one.
-    pub fn mistaken_founding(&self) -> Option<String> {
+    pub fn mistaken_founding(&self) -> Option<Explanation> {
         let warning = self.sources.identity.as_ref()?.other_mesh_warning()?;
         self.sources.active.borrow().is_blank().then_some(warning)
     }
@@ -275,17 +263,22 @@ impl StatusHandle {
     /// A pin or a quarantine, the resources that failed to compile, the clusters whose TLS files
     /// are unusable, the filters that failed to start, and the forbidden `files` roots.
     pub(super) fn refused(&self, active: &ActiveConfig) -> Vec<RefusedResource> {
+        let other = |resource: String, error: &str| {
+            RefusedResource::new(
+                resource,
+                ConfigReason::Other,
+                Explanation::from_sentence(error),
+            )
+        };
         let errors = self.sources.cluster_errors.borrow();
-        let clusters = errors.iter().map(|it| RefusedResource {
-            resource: format!("Cluster/{}", it.name),
-            fault: it.error.to_string(),
-        });
+        let clusters = errors
+            .iter()
+            .map(|it| other(format!("Cluster/{}", it.name), &it.error.to_string()));
         let rejected = active.compiled.rejected.iter().map(metadata::refused);
         let errors = self.sources.filter_errors.borrow();
-        let filters = errors.iter().map(|it| RefusedResource {
-            resource: it.resource.to_string(),
-            fault: it.message.clone(),
-        });
+        let filters = errors
+            .iter()
+            .map(|it| other(it.resource.to_string(), &it.message));
         let hold = active.hold.map(|it| it.refusal(active.revision()));
         let refused = hold.into_iter().chain(rejected);
         let roots = self
@@ -294,10 +287,8 @@ impl StatusHandle {
             .errors()
             .into_iter()
             .filter(|it| it.is_refusal);
-        let roots = roots.map(|it| RefusedResource {
-            resource: it.resource,
-            fault: it.message,
-        });
+        let roots = roots
+            .map(|it| RefusedResource::new(it.resource, ConfigReason::FilesRoot, it.explanation));
         refused
             .chain(clusters)
             .chain(filters)
@@ -330,7 +321,7 @@ impl StatusHandle {
             .filter(|it| !it.is_refusal);
         let roots = roots.map(|it| Warning {
             about: it.resource,
-            fault: it.message,
+            fault: it.explanation.to_string(),
         });
         lost_log
             .into_iter()

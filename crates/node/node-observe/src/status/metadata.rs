@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use mesh_gossip::{Identity, ListenerInfo, NodeState, RefusedResource, Warning};
 use model::HostPort;
+use model::reason::{ConfigReason, Explanation};
 use node_base::state::active_config::ListenerStatus;
 use node_base::state::info::{AGENT_ROLES, NodeInfo};
 use node_base::state::store::StoreState;
@@ -81,22 +82,33 @@ pub(super) fn listener(outcome: &ListenerStatus) -> ListenerInfo {
 }
 
 pub(super) fn refused(diagnostic: &Diagnostic) -> RefusedResource {
-    RefusedResource {
-        resource: diagnostic.resource.clone(),
-        fault: message(diagnostic),
-    }
+    RefusedResource::new(
+        diagnostic.resource.clone(),
+        ConfigReason::Other,
+        explanation(diagnostic),
+    )
 }
 
 pub(super) fn warning(diagnostic: &Diagnostic) -> Warning {
     Warning {
         about: diagnostic.resource.clone(),
-        fault: message(diagnostic),
+        fault: explanation(diagnostic).to_string(),
     }
 }
 
 /// The diagnostic's text without the resource name, which has a field of its own.
-fn message(diagnostic: &Diagnostic) -> String {
-    let text = diagnostic.to_string();
-    let prefix = format!("{}: ", diagnostic.resource);
-    text.strip_prefix(&prefix).unwrap_or(&text).to_owned()
+pub(crate) fn explanation(diagnostic: &Diagnostic) -> Explanation {
+    let text = |path: &str, message: &str| {
+        let part = Diagnostic {
+            resource: String::new(),
+            path: path.to_owned(),
+            message: message.to_owned(),
+            remedy: String::new(),
+            location: None,
+        };
+        // This escapes control characters.
+        part.to_string()
+    };
+    let cause = text(&diagnostic.path, &diagnostic.message);
+    Explanation::new(cause, text("", &diagnostic.remedy))
 }

@@ -95,7 +95,7 @@ pub(super) fn build(
     let facts = Facts {
         is_migration_pending: context.image.as_ref().is_some_and(migration::is_pending),
         uncovered_domains: survey::uncovered_domains(&context),
-        boundary_errors: Vec::from_iter(boundary_errors(&context).iter().map(ToString::to_string)),
+        boundary_errors: Vec::from_iter(boundary_errors(&context).iter().map(survey::diagnosed)),
         ..survey::facts(sources, &context, measured, xds)
     };
     let stopping = parameters.text("can_stop");

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mesh_report::doctor::{Facts, examine};
+use mesh_report::doctor::{Facts, Refusal, examine};
 use mesh_report::event::Event;
 use mesh_report::merge;
 use mesh_report::problem::{Code, Severity};
@@ -36,11 +36,16 @@ struct Monitor {
     /// Selects the paths to dial. It is kept while one is blocked, so that the problem stays open.
     rotation: u16,
     /// With the version and the time at which they were found.
-    uncovered_domains: Option<(ConfigRevision, Instant, Vec<String>)>,
+    uncovered_domains: Option<(ConfigRevision, Instant, Vec<Refusal>)>,
 }
 
 /// Never returns.
 pub(super) async fn run(sources: Arc<ViewSources>, events: EventLog) {
+    let surveys = Box::pin(survey_repeatedly(Arc::clone(&sources), events));
+    tokio::join!(surveys, sources.symptoms.follow_quorum());
+}
+
+async fn survey_repeatedly(sources: Arc<ViewSources>, events: EventLog) {
     let mut monitor = Monitor {
         until_dial: SURVEYS_PER_DIAL,
         ..Monitor::default()
@@ -51,7 +56,7 @@ pub(super) async fn run(sources: Arc<ViewSources>, events: EventLog) {
         let (reporters, shared) = (sources.reporters.including_unseen(), Arc::clone(&sources));
         let context = Arc::new(blocking::run(move || Context::new(&shared)).await);
         // `doctor` may have found the blocked port, and only a dial shows that it has opened.
-        let is_due = monitor.until_dial == 0 || !sources.status.blocked_servers.lock().is_empty();
+        let is_due = monitor.until_dial == 0 || !sources.status.surveyed.lock().blocked.is_empty();
         let dials = is_due && !sources.info.is_agent();
         let dialed_max = if dials { DIALED_NODES_MAX } else { 0 };
         let (vitals, checkups, xds) = tokio::join!(
@@ -112,7 +117,7 @@ pub(super) async fn run(sources: Arc<ViewSources>, events: EventLog) {
 }
 
 impl Monitor {
-    fn uncovered_domains(&mut self, context: &Context) -> Vec<String> {
+    fn uncovered_domains(&mut self, context: &Context) -> Vec<Refusal> {
         let revision = context
             .image
             .as_ref()

@@ -14,18 +14,24 @@ use mesh_report::report::{Checkup, ReportRequest};
 use mesh_report::sites;
 use mesh_report::view::Xds;
 use model::NodeName;
+use model::reason::{Explanation, split_remedy};
 use node_base::blocking;
 use node_base::state::info::parse_client_address;
 use node_config::staging::record;
 use node_mesh::reports::{Fetched, Reporters};
 use node_services::catalog::Catalog;
 use proxy_secrets::certificate_names;
+use proxy_syntax::Diagnostic;
 
+use crate::status::metadata::explanation;
 use crate::views::context::{Context, ViewSources};
 use crate::views::{certificates, history, rollouts, settings};
 
 /// The fastest of this many requests to a server counts. The first may have to open a connection.
 const ROUNDS: usize = 3;
+/// How much of each node's timeline a survey fetches. For this long after its start, a server also
+/// fetches the earlier traffic of the mesh from the other servers.
+const TIMELINE_SPAN: std::time::Duration = std::time::Duration::from_secs(60);
 /// The newest versions, among which the cause of a problem is looked for.
 pub(super) const VERSIONS_MAX: usize = 30;
 /// The warnings of a node's status that other facts cover.
@@ -51,7 +57,7 @@ pub(super) struct Vitals {
 }
 
 /// Only `dialed_max` nodes dial each other, and servers come first. `rotation` selects the paths.
-/// The status learns which client ports are blocked.
+/// The status learns which client ports are blocked, and which data directories are full.
 pub(super) async fn fetch_checkups(
     reporters: &Reporters,
     sources: &ViewSources,
@@ -68,6 +74,10 @@ pub(super) async fn fetch_checkups(
     });
     let (plan, mut nodes) = plan.await;
     let fetched = Arc::new(reporters.checkups(plan).await);
+    let reports = fetched.reports.iter();
+    let full = reports.filter(|(_, it)| it.checkup.iter().any(Checkup::is_data_directory_full));
+    let full = full.map(|(name, _)| name.to_string()).collect();
+    sources.status.surveyed.lock().full = full;
     if dialed_max > 0 {
         let checkups = Arc::clone(&fetched);
         let blocked = blocking::run(move || {
@@ -77,7 +87,7 @@ pub(super) async fn fetch_checkups(
             blocked_servers(&nodes)
         });
         let blocked = blocked.await;
-        *sources.status.blocked_servers.lock() = blocked;
+        sources.status.surveyed.lock().blocked = blocked;
     }
     fetched
 }
@@ -96,6 +106,10 @@ pub(super) async fn fetch_vitals(reporters: &Reporters) -> Vitals {
         settings: true,
         certificates: true,
         symptoms: true,
+        // The charts need a node's traffic after it has gone, even if no dashboard was open.
+        timeline: true,
+        timeline_secs: Some(TIMELINE_SPAN.as_secs()),
+        mesh_timeline: reporters.local().traffic.uptime() < TIMELINE_SPAN,
         ..vitals.clone()
     };
     let (reports, mut probes) = (reporters.all(&request).await, BTreeMap::new());
@@ -145,10 +159,10 @@ pub(super) fn facts(
     add_measurements(&mut nodes, measured);
     sources.crashes.add_to(&mut nodes, Instant::now());
     mark_refusing_nodes_down(&mut nodes);
-    // The status may still count a voter that the dials have found to be down.
-    let voters = context.raft.voters.len();
-    let is_up = |it: &&NodeFacts| it.role == NodeRole::Voter && !it.is_down;
-    let spare = (nodes.iter().filter(is_up).count()).saturating_sub(voters / 2 + 1);
+    let crashes = nodes
+        .iter()
+        .filter_map(|it| Some((it.name.clone(), it.crashes?)));
+    sources.status.surveyed.lock().crashes = crashes.collect();
     let services = config.services.values().filter(|_| !is_agent);
     let mut services = Vec::from_iter(services.map(|it| sources.services.describe(it)));
     settings::add_reports(&mut services, reports);
@@ -165,8 +179,7 @@ pub(super) fn facts(
             it.rollout.state == rollout::State::Paused || it.rollout.revert_error.is_some()
         }),
         has_quorum: status.has_quorum,
-        voters,
-        failure_tolerance: context.failure_tolerance.unwrap_or(0).min(spare),
+        voters: context.raft.voters.len(),
         mistaken_founding: sources.status.mistaken_founding(),
         is_changing_voters: context.raft.joint,
         quota_percent: used
@@ -200,13 +213,26 @@ fn began(sources: &ViewSources, nodes: &[NodeFacts], now_ms: u64) -> BTreeMap<Ke
     began
 }
 
-pub(super) fn uncovered_domains(context: &Context) -> Vec<String> {
+pub(super) fn diagnosed(diagnostic: &Diagnostic) -> Refusal {
+    Refusal::explained(&diagnostic.resource, explanation(diagnostic))
+}
+
+fn reported(refusal: &v1::Refusal) -> Refusal {
+    let explanation = if refusal.reason.is_empty() {
+        split_remedy(&refusal.fault)
+    } else {
+        Explanation::new(&refusal.cause, &refusal.remedy)
+    };
+    Refusal::explained(&refusal.resource, explanation)
+}
+
+pub(super) fn uncovered_domains(context: &Context) -> Vec<Refusal> {
     let Some(image) = &context.image else {
         return Vec::new();
     };
     let config = context.config.at_least(image).checked.clone();
     let warnings = config.uncovered_domains(certificate_names);
-    warnings.iter().map(ToString::to_string).collect()
+    warnings.iter().map(diagnosed).collect()
 }
 
 /// The facts that the status has.
@@ -214,26 +240,20 @@ pub(super) fn known_nodes(context: &Context, services: &Catalog) -> Vec<NodeFact
     let hosts = services.service_ports();
     let name = |it: &v1::Warning| it.about.strip_prefix("name ").map(str::to_owned);
     let facts = |node: &v1::NodeStatus| {
-        let refused = node.refused.iter();
-        let refused = refused.map(|it| Refusal::new(&it.resource, &it.fault));
+        let refused = node.refused.iter().map(reported);
         let listeners = node.listeners.iter().filter(|it| !it.fault.is_empty());
         let listeners =
             listeners.map(|it| Refusal::new(&format!("Listener/{}", it.name), &it.fault));
-        let votes = context.raft.voters.iter().any(|it| it.id.0 == node.id);
-        let is_down = node.state() == v1::ConfigState::Down;
-        // The status gives no reason for a voter that is down or has no store.
-        let is_absent =
-            votes && context.status.has_quorum && (is_down || node.role() == v1::Role::None);
-        let absence = is_absent.then_some("it takes no part in Raft");
+        let voter = context.raft.voters.iter().position(|it| it.id.0 == node.id);
         NodeFacts {
             name: node.name.clone(),
             version: node.version.clone(),
             role: match node.role() {
-                _ if votes => NodeRole::Voter,
+                _ if voter.is_some() => NodeRole::Voter,
                 v1::Role::Agent => NodeRole::Agent,
                 _ => NodeRole::Learner,
             },
-            is_down,
+            is_down: node.state() == v1::ConfigState::Down,
             zone: node.zone.clone(),
             only_dials_out: node.warnings.iter().any(|it| it.about == sites::INBOUND),
             has_instances: hosts.contains_key(&node.name),
@@ -242,9 +262,7 @@ pub(super) fn known_nodes(context: &Context, services: &Catalog) -> Vec<NodeFact
                 .is_some_and(|it| it.host().is_loopback()),
             is_unseen: node.state() == v1::ConfigState::Unspecified,
             is_stale: node.state() == v1::ConfigState::Stale,
-            voter_problem: control_api::voter_problem(node)
-                .or(absence)
-                .map(str::to_owned),
+            voter: (voter.and_then(|index| context.voters.get(index).cloned())).unwrap_or_default(),
             refusals: refused.chain(listeners).collect(),
             config_warnings: (node.warnings.iter())
                 .filter(|it| !COVERED_WARNINGS.contains(&&*it.about) && name(it).is_none())

@@ -12,10 +12,12 @@ use mesh_report::view::{
     Certificates, Doctor, Errors, Events, Explain, MissingNode, Origin, RolloutView,
     VersionSummary, ViewError,
 };
+use model::reason::Explanation;
 use node_config::history::Access;
 use node_config::scope;
 use node_mesh::reports::Fetched;
 use proxy_secrets::certificate_names;
+use proxy_syntax::Diagnostic;
 use store_mvcc::Caller;
 
 use crate::views::context::{Context, ViewSources};
@@ -208,34 +210,32 @@ impl<'a> Team<'a> {
     }
 
     /// The errors' own messages may name the hosts and Listeners of other namespaces.
-    fn boundary_errors(&self) -> Vec<String> {
+    fn boundary_errors(&self) -> Vec<Refusal> {
         let all = doctor::boundary_errors(self.context).into_iter();
         let own = all.filter(|it| self.scope.owns_resource(&it.resource));
-        let mut texts = Vec::from_iter(own.map(|it| {
-            format!(
-                "{}: {}: it uses something outside its namespace without consent; ask the owner \
-                 to share it, or an administrator for a grant",
-                it.resource, it.path
-            )
-        }));
-        texts.dedup();
-        texts
+        let cause = "it uses something outside its namespace without consent";
+        let remedy = "ask the owner to share it, or an administrator for a grant";
+        reworded(own, cause, remedy)
     }
 
     /// The warnings' own messages name the listener and its certificates.
-    fn uncovered_domains(&self) -> Vec<String> {
+    fn uncovered_domains(&self) -> Vec<Refusal> {
         let image = self.context.image.iter();
         let config = image.map(|it| self.context.config.at_least(it).checked.clone());
         let warnings = config.flat_map(|it| it.uncovered_domains(certificate_names));
         let own = warnings.filter(|it| self.scope.owns_resource(&it.resource));
-        let mut texts = Vec::from_iter(own.map(|it| {
-            format!(
-                "{}: {}: a Listener has no certificate for this domain; ask its owner to add one, \
-                 or set `listeners` to leave it out",
-                it.resource, it.path
-            )
-        }));
-        texts.dedup();
-        texts
+        let cause = "a Listener has no certificate for this domain";
+        let remedy = "ask its owner to add one, or set `listeners` to leave it out";
+        reworded(own, cause, remedy)
     }
+}
+
+/// Keeps only the resource and the field of each diagnostic.
+fn reworded(all: impl Iterator<Item = Diagnostic>, cause: &str, remedy: &str) -> Vec<Refusal> {
+    let mut found = Vec::from_iter(all.map(|it| {
+        let explanation = Explanation::new(format!("{}: {cause}", it.path), remedy);
+        Refusal::explained(&it.resource, explanation)
+    }));
+    found.dedup();
+    found
 }

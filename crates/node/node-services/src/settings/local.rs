@@ -13,6 +13,7 @@ use control_api::service::{CoordinateRequest, CoordinateResponse};
 use mesh_report::event::{Event, EventKind};
 use mesh_report::view::Severity;
 use model::ConfigRevision;
+use model::reason::is_last_instance_held;
 use node_base::blocking;
 use node_base::options::NodeOptions;
 use node_base::state::active_config::ActiveConfig;
@@ -24,7 +25,6 @@ use proxy_config::compiled::ResourceName;
 use service_local::protocol::{History, Settings, SettingsState};
 use service_settings::group::{Audience, Group};
 use service_settings::member::{Member, RestartRequest};
-use service_settings::permit::HELD;
 use telemetry::Registry;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
@@ -130,8 +130,11 @@ impl LocalSettings {
     pub fn problems(&self) -> Vec<String> {
         let problem = |(service, group): (&ResourceName, &Group)| {
             let reason = group.members.values().find_map(|it| group.waiting(it))?;
-            let is_stuck =
-                reason.starts_with(HELD) || group.response.is_stopped || group.error().is_some();
+            let response = &group.response;
+            // A member that has not been offered the version waits for something else.
+            let is_held =
+                reason == response.waiting && (response.is_held || is_last_instance_held(&reason));
+            let is_stuck = is_held || response.is_stopped || group.error().is_some();
             is_stuck.then(|| {
                 format!(
                     "the instances of {service} do not take {}: {reason}",
@@ -312,6 +315,7 @@ impl LocalSettings {
             .filter(|it| !it.response.is_stopped)
         {
             group.response.waiting = format!("the restart needs the store: {error}");
+            group.response.is_held = false;
         }
     }
 

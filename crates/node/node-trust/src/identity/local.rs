@@ -11,6 +11,7 @@ use mesh_identity::{
     RenewalError, Trust, unix_now,
 };
 use mesh_link::ServerLink;
+use model::reason::Explanation;
 use model::{Host, HostPort};
 use node_base::net::routes::{is_local_ip, is_on_default_route};
 use node_base::options::NodeOptions;
@@ -237,16 +238,15 @@ impl LocalIdentity {
     }
 
     /// Set on a lone server that has probably founded a mesh in the place of a lost disk.
-    pub fn other_mesh_warning(&self) -> Option<String> {
+    pub fn other_mesh_warning(&self) -> Option<Explanation> {
         let (from, time) = self.problems().other_mesh?;
         let is_alone = matches!(&self.trust().servers[..], [only] if only.id == self.profile().id);
         (is_alone && time.elapsed() < OTHER_MESH_TIME).then(|| {
-            format!(
-                "another mesh is contacting this address from {}; if this machine had another data \
-                 directory, start the node with that; if it lost its disk, \
-                 move the data directory aside and run `skein join` or restore a backup; otherwise run \
-                 `skein member remove` in that mesh, or stop it",
-                from.ip()
+            Explanation::new(
+                format!("another mesh is contacting this address from {}", from.ip()),
+                "if this machine had another data directory, start the node with that; if it lost its \
+                 disk, move the data directory aside and run `skein join` or restore a backup; \
+                 otherwise run `skein member remove` in that mesh, or stop it",
             )
         })
     }
@@ -270,7 +270,8 @@ impl LocalIdentity {
         if self.is_removed() {
             return Some(REMOVED.to_owned());
         }
-        let (certificate, other_mesh) = (self.certificate(), self.other_mesh_warning());
+        let certificate = self.certificate();
+        let other_mesh = self.other_mesh_warning().map(|it| it.to_string());
         let problems = self.problems();
         let cause = problems.renewal.as_deref();
         certificate_warning(&certificate, cause, unix_now())

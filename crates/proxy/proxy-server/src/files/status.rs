@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::reason::Explanation;
 use parking_lot::Mutex;
 use proxy_config::compiled::{CompiledConfig, Files, ResourceName, Route};
 use proxy_inspect::explain::PageState;
@@ -31,7 +32,7 @@ pub struct RootError {
     /// The virtual host, as `Kind/name`.
     pub resource: String,
     /// The problem and its remedy.
-    pub message: String,
+    pub explanation: Explanation,
     /// Whether the resource counts as refused. A directory that may still appear is only a warning.
     pub is_refusal: bool,
 }
@@ -80,10 +81,7 @@ impl FileRoots {
             };
             Some(RootError {
                 resource: format!("VirtualHost/{host}"),
-                message: format!(
-                    "{}{path}: {error}; {remedy}",
-                    mesh_report::FILES_ROOT_PREFIX
-                ),
+                explanation: Explanation::new(format!("files.root {path}: {error}"), remedy),
                 is_refusal: error == FileError::RootForbidden,
             })
         });

@@ -5,6 +5,7 @@ use node_base::state::hold::{Failure, Hold, Quarantine};
 use node_config::staging::testing::{in_first_stage, name, preparing};
 
 use super::*;
+use crate::status::board;
 
 fn live(node: &str, generation: u64) -> Gossiped {
     Gossiped {
@@ -120,11 +121,51 @@ fn only_a_quarantine_of_the_staged_version_counts_against_it() {
             retries: 0,
         })
     };
-    let counts = |hold: Hold| is_caused_by(&hold.refusal(ConfigRevision(6)).fault, 7);
+    let counts = |hold: Hold| {
+        let mut refusal = board::refusal(&hold.refusal(ConfigRevision(6)));
+        refusal.fault = "9 failures, in other words".to_owned();
+        is_caused_by(&refusal, 7)
+    };
     assert!(counts(quarantine(7)) && !counts(quarantine(6)));
     assert!(
         ![6, 7]
             .into_iter()
             .any(|it| counts(Hold::Pinned(ConfigRevision(it))))
     );
+}
+
+/// 0.6 takes the first number of a hold for the failed version, unless the text starts with `pinned`.
+#[test]
+fn the_sentences_of_holds_stay_those_of_0_6() {
+    let seven = ConfigRevision(7);
+    let quarantine = Hold::Quarantined(Quarantine {
+        revision: seven,
+        failure: Failure::WorkerHung,
+        retries: 2,
+    });
+    for (refused, text) in [
+        (
+            Hold::Pinned(seven).refusal(seven),
+            "pinned to version 7; run `skein config unpin` on this node to follow the mesh again",
+        ),
+        (
+            Hold::Pinned(seven).refusal(ConfigRevision(6)),
+            "pinned to version 7, which is not on disk; run `skein config unpin` on this node, or \
+             pin another version",
+        ),
+        (
+            quarantine.refusal(ConfigRevision(6)),
+            "version 7 is quarantined after repeated failures (a worker hung); roll it back or \
+             apply a fix, or retry it with `skein config unpin` on this node",
+        ),
+        (
+            hold::worker_crash(seven),
+            "a worker crashed at version 7; see this node's log",
+        ),
+    ] {
+        assert_eq!(refused.fault, text);
+        let from_text = ConfigReason::decode("", 0, text);
+        assert_eq!(from_text.code(), refused.reason);
+        assert_eq!(from_text.failed_version(), refused.failed_version);
+    }
 }
