@@ -1,6 +1,6 @@
 //! Structural rules that the compiler does not check: dependency directions between crates and
-//! between modules, blocking calls, file headers and sizes, old versions, and references in the
-//! documentation.
+//! between modules, blocking calls, matches on messages, file headers and sizes, old versions, and
+//! references in the documentation.
 
 // Test helpers also fail by panicking.
 #![allow(clippy::unwrap_used)]
@@ -11,6 +11,7 @@ mod crates;
 mod docs;
 mod files;
 mod modules;
+mod sentences;
 mod versions;
 
 use std::path::{Path, PathBuf};
