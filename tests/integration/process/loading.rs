@@ -1,11 +1,11 @@
-//! What the gates of a rolling restart report while a server loads its store.
+//! What the service manager and the gates of a rolling restart see while a server starts.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::mpsc;
 
-use crate::harness::{Mesh, Node, WAIT_TIMEOUT, real_timeouts, until};
+use crate::harness::{Mesh, Node, SecureMesh, WAIT_TIMEOUT, real_timeouts, skein, until};
 
 /// A pipe in the place of a file that only the opening store reads.
 struct HeldLoad {
@@ -61,6 +61,30 @@ impl Manager {
             })
         });
     }
+}
+
+#[test]
+fn a_provisioned_server_extends_the_start_timeout_while_it_waits_for_another() {
+    real_timeouts();
+    let mut mesh = SecureMesh::unfounded(Mesh::empty(), &[]);
+    let out = mesh.dir.path().join("secrets").display().to_string();
+    let servers = format!("{},{}", mesh.subnet.ip(1), mesh.subnet.ip(2));
+    skein(&["provision", "--server", &servers, "--out", &out]).ok();
+    let token = format!("{out}/server.token");
+
+    let mut early = mesh.prepare(&["join", "--token-file", &token]);
+    let manager = Manager::start(&mut early);
+    mesh.nodes.push(early);
+    for _ in 0..2 {
+        manager.expect("STATUS=waiting for the mesh: a new mesh needs");
+        manager.expect("EXTEND_TIMEOUT_USEC=");
+    }
+
+    let mut late = mesh.prepare(&["join", "--token-file", &token]);
+    late.start();
+    mesh.nodes.push(late);
+    manager.expect("STATUS=starting");
+    manager.expect("READY=1");
 }
 
 fn can_stop(asked: &Node, name: &str) -> bool {

@@ -14,14 +14,13 @@ use sd_notify::NotifyState;
 const START_EXTENSION_USEC: u32 = 60_000_000;
 const START_EXTENSION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps the start timeout from expiring until `loaded` completes, and then calls [`ready`].
-pub async fn ready_after(loaded: impl Future<Output = ()>) {
-    let mut loaded = pin!(loaded);
+/// Keeps the start timeout from expiring until `step` completes.
+pub async fn extend_start<T>(step: impl Future<Output = T>) -> T {
+    let mut step = pin!(step);
     loop {
         send(NotifyState::ExtendTimeoutUsec(START_EXTENSION_USEC));
-        let waited = tokio::time::timeout(START_EXTENSION_INTERVAL, &mut loaded);
-        if waited.await.is_ok() {
-            return ready();
+        if let Ok(output) = tokio::time::timeout(START_EXTENSION_INTERVAL, &mut step).await {
+            return output;
         }
     }
 }

@@ -80,7 +80,8 @@ pub(crate) async fn run(
 async fn report_readiness(node: &Node) -> Infallible {
     let mut states = node.store.subscribe();
     let loaded = states.wait_for(|state| !matches!(state, StoreState::Opening));
-    supervisor::ready_after(async { drop(loaded.await) }).await;
+    supervisor::extend_start(async { drop(loaded.await) }).await;
+    supervisor::ready();
     std::future::pending().await
 }
 

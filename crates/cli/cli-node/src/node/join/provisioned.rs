@@ -6,6 +6,7 @@ use std::time::Duration;
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::Output;
 use futures_util::future::join_all;
+use lifecycle::supervisor;
 use mesh_identity::client::{self, RollCall};
 use mesh_identity::{FoundingPlan, Provisioning, Token, unix_now};
 use model::{Host, HostPort};
@@ -24,7 +25,7 @@ const LISTEN_TIME: Duration = Duration::from_secs(3);
 /// The number of different reasons for waiting that are reported.
 const REASONS_MAX: usize = 100;
 
-/// Reports each reason for waiting once.
+/// Prints each reason for waiting once, and keeps the latest in the service manager's status.
 struct Waiting<'a, 'b> {
     output: &'a mut Output<'b>,
     reported: BTreeSet<String>,
@@ -32,8 +33,10 @@ struct Waiting<'a, 'b> {
 
 impl Waiting<'_, '_> {
     async fn because(&mut self, reason: String) {
+        let line = format!("waiting for the mesh: {reason}");
+        supervisor::status(&line);
         if self.reported.len() < REASONS_MAX && !self.reported.contains(&reason) {
-            self.output.note(&format!("waiting for the mesh: {reason}"));
+            self.output.note(&line);
             self.reported.insert(reason);
         }
         sleep(RETRY_DELAY).await;
@@ -42,6 +45,19 @@ impl Waiting<'_, '_> {
 
 /// Sets the data directory up, and returns the host that the node advertises.
 pub(super) async fn join(
+    node: &Node,
+    token: &Token,
+    timeout: Duration,
+    output: &mut Output<'_>,
+) -> Result<Host, CommandError> {
+    // The other machines may boot long after the service manager's start timeout.
+    let host =
+        supervisor::extend_start(Box::pin(join_or_found(node, token, timeout, output))).await?;
+    supervisor::status("starting");
+    Ok(host)
+}
+
+async fn join_or_found(
     node: &Node,
     token: &Token,
     timeout: Duration,
