@@ -47,7 +47,7 @@ pub use symptoms::{
     ErrorKind, FlowErrors, GreedyClient, SharedResource, StoreSymptoms, Symptoms,
     UnreadableDocument,
 };
-pub use timeline::{POINT_INTERVAL, POINTS_MAX, Point, Recorder, WINDOW_MAX, merge_timelines};
+pub use timeline::{MeshTimeline, POINT_INTERVAL, POINTS_MAX, Point, Recorder, WINDOW_MAX};
 pub use traffic::{LATENCY_BOUNDS_MICROS, Latency, Outcomes, Traffic};
 pub use vitals::{CRASH_WINDOW, Crashes, StoreVitals, Vitals};
 pub use xds::XdsReport;
@@ -65,6 +65,11 @@ pub struct ReportRequest {
     pub recent_secs: Option<u64>,
     /// Selects [`Report::timeline`].
     pub timeline: bool,
+    /// Limits the timeline to this many seconds. A node of 0.6 sends all of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeline_secs: Option<u64>,
+    /// Selects [`Report::mesh_timeline`].
+    pub mesh_timeline: bool,
     /// Selects [`Report::history`].
     pub history: bool,
     /// Selects [`Report::events`].
@@ -77,7 +82,7 @@ pub struct ReportRequest {
     pub availability: bool,
     /// Selects [`Report::endpoints`].
     pub endpoints: bool,
-    /// Limits the endpoints to those that the node itself probes, ejects or avoids, and omits the
+    /// Limits the endpoints to those that the node itself probes, avoids or fails at, and omits the
     /// clusters without any.
     pub notable_only: bool,
     /// Limits availability and endpoints to these clusters (`namespace/name`), unless it is empty.
@@ -131,6 +136,8 @@ pub struct Restart {
     pub skips_traffic_check: bool,
     /// The caller, which a server of 0.6 does not send.
     pub author: Option<String>,
+    /// The calls to each instance of the Service, by its id. They are the control of the trial.
+    pub calls: BTreeMap<String, Traffic>,
 }
 
 /// What a node reports. Parts that were not requested are empty.
@@ -151,6 +158,9 @@ pub struct Report {
     pub recent: Counters,
     /// The total traffic of the last 15 minutes, oldest first.
     pub timeline: Vec<Point>,
+    /// A server's sum of all timelines, including those of processes that have ended.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub mesh_timeline: Vec<Point>,
     /// The traffic of the last minutes by flow, oldest first, which 0.2 does not report.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<Interval>,

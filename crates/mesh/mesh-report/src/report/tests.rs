@@ -93,7 +93,16 @@ fn the_recorder_keeps_a_bounded_history_and_covers_the_requested_window() {
         assert_eq!(recent.per_second(recent.flows[0].traffic.requests), 2.0);
     }
 
-    let merged = merge_timelines([&timeline[..], &timeline[170..]], 995_000);
+    let mut mesh = MeshTimeline::default();
+    for (incarnation, points) in [(1, &timeline[..]), (2, &timeline[170..])] {
+        let report = Report {
+            incarnation,
+            timeline: points.to_vec(),
+            ..Report::default()
+        };
+        mesh.add(&report, 995_000);
+    }
+    let merged = mesh.points(995_000);
     assert_eq!(merged.len(), POINTS_MAX - 1, "one point is in the future");
     assert_eq!(merged.last().unwrap().traffic, traffic(20));
 

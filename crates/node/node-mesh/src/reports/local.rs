@@ -33,7 +33,7 @@ impl ReportPart for EventLog {
 /// The sources of this node's report. Clones share them.
 #[derive(Clone)]
 pub struct LocalReports {
-    traffic: TrafficLog,
+    pub traffic: TrafficLog,
     active: watch::Receiver<Arc<ActiveConfig>>,
     /// The results of this node's own health checks.
     verdicts: watch::Receiver<Arc<Reports>>,

@@ -263,7 +263,15 @@ impl Reporters {
                 Err(error) => drop(fetched.missing.insert(name, error.to_string())),
             }
         }
-        fetched
+        if !request.timeline || self.info.is_agent() {
+            return fetched;
+        }
+        let traffic = self.local.traffic.clone();
+        blocking::run(move || {
+            traffic.keep_timelines(fetched.reports.values());
+            fetched
+        })
+        .await
     }
 
     /// `parts` is `request` in its wire form.

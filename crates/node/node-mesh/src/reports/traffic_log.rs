@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use mesh_report::report::{POINT_INTERVAL, Recorder, Report, ReportRequest, TrafficHistory};
+use mesh_report::report::{
+    MeshTimeline, POINT_INTERVAL, Point, Recorder, Report, ReportRequest, TrafficHistory,
+};
 use model::ConfigRevision;
 use node_base::blocking;
 use node_base::state::active_config::ActiveConfig;
@@ -20,6 +22,8 @@ pub struct TrafficLog {
     started: Instant,
     active: watch::Receiver<Arc<ActiveConfig>>,
     readings: Arc<Mutex<Readings>>,
+    /// Empty on an agent.
+    mesh: Arc<Mutex<MeshTimeline>>,
 }
 
 struct Readings {
@@ -39,6 +43,7 @@ impl TrafficLog {
             started: Instant::now(),
             active,
             readings: Arc::new(Mutex::new(readings)),
+            mesh: Arc::default(),
         }
     }
 
@@ -65,11 +70,17 @@ impl TrafficLog {
         let mut report = Report {
             time_ms: unix_ms(),
             incarnation: self.incarnation,
-            uptime_ms: self.started.elapsed().as_millis() as u64,
+            uptime_ms: self.uptime().as_millis() as u64,
             ..Report::default()
         };
         if request.timeline {
+            let span_ms = (request.timeline_secs).map_or(u64::MAX, |it| it.saturating_mul(1000));
+            let start_ms = report.time_ms.saturating_sub(span_ms);
             report.timeline = self.readings().recorder.timeline();
+            report.timeline.retain(|point| point.time_ms >= start_ms);
+        }
+        if request.mesh_timeline {
+            report.mesh_timeline = self.mesh_timeline(report.time_ms);
         }
         if request.symptoms {
             let flows = {
@@ -93,6 +104,24 @@ impl TrafficLog {
             }
         }
         report
+    }
+
+    /// Keeps the timelines of `reports`, which would otherwise end with their processes.
+    pub(super) fn keep_timelines<'a>(&self, reports: impl Iterator<Item = &'a Report>) {
+        let now_ms = unix_ms();
+        for report in reports {
+            self.mesh.lock().add(report, now_ms);
+        }
+    }
+
+    /// The traffic of all nodes in the 15 minutes that end at `end_ms`, as far as it was fetched.
+    pub fn mesh_timeline(&self, end_ms: u64) -> Vec<Point> {
+        self.mesh.lock().points(end_ms)
+    }
+
+    /// The time since this process started.
+    pub fn uptime(&self) -> Duration {
+        self.started.elapsed()
     }
 
     fn revision(&self) -> ConfigRevision {

@@ -72,13 +72,15 @@ pub(super) fn decode(json: &[u8]) -> Result<Report, FetchError> {
 /// Fuzz check: whatever an agent reports can be compared, added up and encoded again.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn check_report(json: &[u8]) {
-    use mesh_report::report::{Counters, merge_timelines};
+    use mesh_report::report::{Counters, MeshTimeline};
 
     let Ok(report) = decode(json) else { return };
     let difference = report.counters.since(&report.recent);
     let sum = Counters::sum([&report.counters, &report.recent, &difference]);
     sum.total.latency.quantile(0.99);
-    merge_timelines([&report.timeline[..]; 2], report.time_ms);
+    let mut mesh = MeshTimeline::default();
+    mesh.add(&report, report.time_ms);
+    mesh.points(report.time_ms);
     if let Ok(again) = encode(&report) {
         let again = decode(&again).map(|again| again.counters);
         assert!(again.ok().is_none_or(|again| again == report.counters));

@@ -326,7 +326,8 @@ impl Query {
         let load = async {
             let (topology, context) = (self.topology().await, Arc::clone(&self.context));
             let fetched = snapshot::fetch(&self.shared.sources.reporters, &topology).await;
-            let merge = move || Snapshot::new(&context, &topology.topology, fetched);
+            let log = self.shared.sources.reporters.local().traffic.clone();
+            let merge = move || Snapshot::new(&context, &topology.topology, fetched, &log);
             let snapshot = blocking::run(merge).await;
             let lifetime = snapshot.lifetime();
             (snapshot, lifetime)

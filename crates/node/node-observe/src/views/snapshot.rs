@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use dashboard::graph::{LiveGraph, Topology};
 use mesh_report::merge::{self, rates};
-use mesh_report::report::{Counters, Report, ReportRequest, merge_timelines};
+use mesh_report::report::{Counters, Report, ReportRequest};
 use mesh_report::scope::Scope;
 use mesh_report::view::{EndpointRow, Origin, Sample, Traffic};
 use model::NodeName;
-use node_mesh::reports::{Fetched, Reporters};
+use node_mesh::reports::{Fetched, Reporters, TrafficLog};
 
 use crate::views::context::{Context, REFRESH};
 use crate::views::topology::MeshTopology;
@@ -45,6 +45,7 @@ pub(super) async fn fetch(reporters: &Reporters, topology: &MeshTopology) -> [Fe
     let traffic = ReportRequest {
         recent_secs: Some(RATE_WINDOW_SECS),
         timeline: true,
+        mesh_timeline: true,
         endpoints: true,
         notable_only: true,
         ..ReportRequest::default()
@@ -58,7 +59,12 @@ pub(super) async fn fetch(reporters: &Reporters, topology: &MeshTopology) -> [Fe
 }
 
 impl Snapshot {
-    pub(super) fn new(context: &Context, topology: &Topology, fetched: [Fetched; 2]) -> Self {
+    pub(super) fn new(
+        context: &Context,
+        topology: &Topology,
+        fetched: [Fetched; 2],
+        log: &TrafficLog,
+    ) -> Self {
         let [all, listings] = fetched;
         let mut origin = context.origin_of(&all);
         let mut reports = all.reports;
@@ -72,8 +78,7 @@ impl Snapshot {
         let traffic = Counters::sum(reports.values().map(|report| &report.recent));
         let endpoints = merge::endpoints(&reports, &traffic);
         let graph = LiveGraph::new(topology, &traffic, &endpoints);
-        let timelines = reports.values().map(|report| report.timeline.as_slice());
-        let points = merge_timelines(timelines, origin.time_ms.saturating_sub(POINT_DELAY_MS));
+        let points = log.mesh_timeline(origin.time_ms.saturating_sub(POINT_DELAY_MS));
         origin.refresh_ms = lifetime(fetched_entries + graph.vertices().len()).as_millis() as u64;
         let nodes = reports.into_iter().map(|(node, it)| (node, it.recent));
         Self {
