@@ -288,7 +288,7 @@ fn explain_query(request: v1::ExplainRequest) -> Result<ExplainRequest, Status> 
         query.host = host;
     }
     if !request.method.is_empty() {
-        query.method = request.method.to_uppercase();
+        query.method = request.method;
     }
     for v1::Header { name, value } in headers {
         if name == ExplainRequest::CLIENT_IP_HEADER {

@@ -30,7 +30,7 @@ pub struct ExplainRequest {
     pub host: String,
     /// The path, with or without a query.
     pub path: String,
-    /// The method, in upper case.
+    /// The method, which is case-sensitive (RFC 9110, 9.1).
     pub method: String,
     /// The headers, as names and values.
     pub headers: Vec<(String, String)>,
