@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::key_set::{KeySet, SpanEnd, cover, covered_until};
-use super::{Auth, AuthError, ROOT, Role, User};
+use super::{Access, Auth, AuthError, ROOT, Role, User};
 use crate::key_range::KeyRange;
 use crate::lease::Leases;
 
@@ -86,6 +86,19 @@ impl Auth {
     /// See [`Auth::check_root`].
     pub fn check_read(&self, caller: &Caller, range: &KeyRange) -> Result<(), AuthError> {
         self.privileges(caller)?.require_read(range)
+    }
+
+    /// Whether the caller may write at least one key in `range`.
+    pub fn may_write_within(&self, caller: &Caller, range: &KeyRange) -> bool {
+        match self.privileges(caller) {
+            Ok(Privileges::All) => true,
+            Ok(Privileges::OfUser(_, user)) => {
+                let roles = user.roles.iter().filter_map(|name| self.role(name));
+                (roles.flat_map(Role::permissions))
+                    .any(|it| it.access != Access::Read && it.range.intersects(range))
+            }
+            Err(_) => false,
+        }
     }
 
     /// Checks that the caller may view `user`: it must be that user, or have the root role.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use store_api::keyspb;
+use store_api::search::Needle;
 use store_mvcc::{Access, Caller, Image, KeyRange, RangeEnd};
 use tonic::Status;
 
@@ -27,7 +28,8 @@ pub(super) fn search(
         0 => MATCHES_MAX,
         limit => limit.min(MATCHES_MAX),
     };
-    let text = request.text.to_ascii_lowercase();
+    let needle = Needle::new(&request.text);
+    let contains = |bytes: &[u8]| needle.find(&String::from_utf8_lossy(bytes)).is_some();
     let from = successor(&request.last_key).max(request.prefix.clone());
     let ranges = readable_ranges(image, caller, from);
     let mut keys = (ranges.iter().flat_map(|range| image.live(range)))
@@ -40,9 +42,7 @@ pub(super) fn search(
     let (mut searched_bytes, mut matched_bytes) = (0, 0);
     while let Some(kv) = keys.next() {
         searched_bytes += kv.resident_bytes();
-        if model::is_application_key(kv.key())
-            && (contains(kv.key(), &text) || contains(kv.value(), &text))
-        {
+        if model::is_application_key(kv.key()) && (contains(kv.key()) || contains(kv.value())) {
             matched_bytes += kv.key().len();
             response.matches.push(keyspb::Match {
                 key: kv.shared_key(),
@@ -100,12 +100,6 @@ pub(super) fn readable_ranges(image: &Image, caller: &Caller, mut from: Bytes) -
 /// The lowest key above `key`.
 fn successor(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
-}
-
-/// Uses the string search, which takes linear time for any text.
-fn contains(bytes: &[u8], lowercase: &str) -> bool {
-    bytes.len() >= lowercase.len()
-        && (String::from_utf8_lossy(bytes).to_ascii_lowercase()).contains(lowercase)
 }
 
 #[cfg(test)]
