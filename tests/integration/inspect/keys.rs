@@ -27,7 +27,11 @@ impl Ui {
     }
 
     fn get(&self, query: &str) -> Response {
-        let path = format!("/{}/ui/api/keys?{query}", self.token);
+        self.fetch(&format!("api/keys?{query}"))
+    }
+
+    fn fetch(&self, path: &str) -> Response {
+        let path = format!("/{}/ui/{path}", self.token);
         get(self.address.parse().unwrap(), &self.address, &path).unwrap()
     }
 
@@ -87,6 +91,7 @@ fn keys_are_shown_only_with_permission_to_read_them() {
     }
     check_listings(&scoped);
     check_values(&scoped);
+    check_menus(&Ui::start(&viewer, &[]), &monitor_ui, &scoped);
 
     // Not even with the server's own certificate.
     let admin = mesh.nodes[0]
@@ -94,6 +99,17 @@ fn keys_are_shown_only_with_permission_to_read_them() {
         .unwrap();
     assert_eq!(admin.status, 404);
     assert!(admin.body.contains("skein ui --keys"), "{}", admin.body);
+}
+
+fn check_menus(viewer: &Ui, monitor: &Ui, scoped: &Ui) {
+    let offered = |ui: &Ui| {
+        let script = ui.fetch("assets/access.js").body;
+        let pages = ["overview", "config", "keys", "store"];
+        pages.map(|page| !script.contains(&format!("\"{page}\"")))
+    };
+    assert_eq!(offered(viewer), [true; 4]);
+    assert_eq!(offered(monitor), [true, false, false, false]);
+    assert_eq!(offered(scoped), [false, false, true, true]);
 }
 
 fn check_the_keys_of_skein(ui: &Ui) {
@@ -138,6 +154,9 @@ fn check_values(ui: &Ui) {
     let large = &ui.json("key=app/text&value=true")["key"]["value"];
     assert_eq!(large["bytes"], 90_000);
     assert_eq!(large["text"], "€".repeat(65_536 / 3));
+    let whole = ui.fetch("api/download?key=app/text");
+    assert_eq!(whole.body, "€".repeat(30_000));
+    assert_eq!(ui.fetch("api/download?key=other/password").status, 403);
     let binary = &ui.json("key_base64=YXBwL/8=&value=true")["key"]["value"];
     assert_eq!(binary["text"], format!("0000  {:47}  .A.\n", "00 41 ff"));
     ui.assert_refused("key=app/missing", 404, "no key");

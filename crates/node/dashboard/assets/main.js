@@ -22,9 +22,11 @@ function draw() {
 /** @param {import("./router.js").Change} change */
 function show(change) {
   const name = currentPage();
+  const isLive = !PAGES[name].isStatic;
   poller.watch(apiUrl(name, PAGES[name], currentParameters()), {
-    isLive: !PAGES[name].isStatic,
-    keepsData: change !== "page",
+    isLive,
+    // Nothing else updates a static page, so the same question is asked again too.
+    keepsData: isLive && change !== "page",
     delayMs: change === "typing" ? TYPING_DELAY_MS : 0,
   });
   draw();
@@ -32,6 +34,7 @@ function show(change) {
 
 restoreTheme();
 startRouter((change) => {
+  if (change === "redraw") return draw();
   show(change);
   if (change !== "page") return;
   scrollTo(0, 0);

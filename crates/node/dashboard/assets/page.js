@@ -11,7 +11,7 @@
  * @property {string[]} [parameters] Those of the URL that are passed on to the view.
  * @property {(parameters: URLSearchParams) => URLSearchParams | null} [query] Replaces `parameters`; null fetches
  *   nothing.
- * @property {boolean} [isStatic] Whether it is fetched only once.
+ * @property {boolean} [isStatic] Whether it is fetched only when the user asks for it, and not polled.
  * @property {string} [parent] The entry of the navigation that it belongs to, if it has none of its own.
  * @property {(parameters: URLSearchParams, data: Data | null) => Content} [controls] Shown without data too.
  * @property {(data: Data, parameters: URLSearchParams) => Content} render

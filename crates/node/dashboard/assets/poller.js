@@ -16,6 +16,8 @@ export class Poller {
   isPaused = false;
   /** Whether the last request failed although it was valid. */
   isDisconnected = false;
+  /** Whether the user may not see the view. */
+  isDenied = false;
   /** Whether this is an admin port, and only `skein ui` has the view. */
   needsSkeinUi = false;
 
@@ -32,7 +34,7 @@ export class Poller {
   }
 
   /**
-   * Switches to another query.
+   * Switches to a query. Unless it keeps the data, that fetches even the current query again.
    * @param {string | null} url Null for a page that has nothing to fetch.
    * @param {{ isLive: boolean, keepsData: boolean, delayMs: number }} options
    */
@@ -43,7 +45,7 @@ export class Poller {
     this.isLoading = url !== null;
     if (!keepsData || url === null) {
       this.data = this.error = null;
-      this.isDisconnected = this.needsSkeinUi = false;
+      this.isDisconnected = this.isDenied = this.needsSkeinUi = false;
     }
     this.#schedule(delayMs);
   }
@@ -68,13 +70,15 @@ export class Poller {
     const { signal } = (this.#request = new AbortController());
     const { status, body } = await get(url, signal);
     if (signal.aborted) return;
-    this.isLoading = false;
     this.isDisconnected = ![200, 400, 403, 404].includes(status);
+    // The data of another query must not pass for an outdated response to this one.
+    if (!this.isDisconnected || this.isLoading) this.data = status === 200 ? body : null;
+    this.isLoading = false;
+    this.isDenied = status === 403;
     this.needsSkeinUi = body.needs_skein_ui === true;
     // Each denied request is a line in the audit log.
-    if (status === 403 || this.needsSkeinUi) this.#isLive = false;
+    if (this.isDenied || this.needsSkeinUi) this.#isLive = false;
     this.error = status === 200 || this.needsSkeinUi ? null : String(body.error);
-    if (!this.isDisconnected) this.data = status === 200 ? body : null;
     this.#schedule(status === 200 ? Math.max(body.origin.refresh_ms, REFRESH_MIN_MS) : RETRY_MS);
     this.#onUpdate();
   }

@@ -6,6 +6,8 @@
 /** @type {(change: Change) => void} */
 let notify = () => {};
 let shownPage = currentPage();
+/** @type {(() => void)[]} */
+const resets = [];
 
 export function currentPage() {
   return location.pathname.split("/").pop() || "overview";
@@ -42,6 +44,11 @@ export function type(name, text) {
   notify("typing");
 }
 
+/** Runs `reset` whenever a link, a form or the back button is followed, before drawing. @param {() => void} reset */
+export function onNavigate(reset) {
+  resets.push(reset);
+}
+
 /** Draws the page again, after a change of state that is not in the URL. */
 export function redraw() {
   notify("redraw");
@@ -57,7 +64,7 @@ export function startRouter(listener) {
   notify = listener;
   addEventListener("popstate", announce);
   addEventListener("click", (event) => {
-    const target = event.target instanceof Element && event.target.closest("a")?.getAttribute("href");
+    const target = event.target instanceof Element && event.target.closest("a:not([download])")?.getAttribute("href");
     const opensElsewhere = event.ctrlKey || event.metaKey || event.shiftKey || event.altKey;
     if (!target || opensElsewhere || event.defaultPrevented) return;
     event.preventDefault();
@@ -68,5 +75,6 @@ export function startRouter(listener) {
 function announce() {
   const previous = shownPage;
   shownPage = currentPage();
+  for (const reset of resets) reset();
   notify(previous === shownPage ? "parameters" : "page");
 }

@@ -2,16 +2,24 @@
 
 /** @import { Page } from "./page.js" */
 /** @import { Poller } from "./poller.js" */
+import { access } from "./access.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
 import { NAVIGATION, PAGES } from "./pages.js";
-import { currentParameters, redraw } from "./router.js";
+import { currentParameters, onNavigate, redraw, url } from "./router.js";
 import { isDark, toggleTheme } from "./theme.js";
 import { card, message, notice } from "./widgets.js";
 
+/** The navigation, without the pages that the user may not see. */
+const MENU = NAVIGATION.flatMap(({ title, pages: all }) => {
+  const pages = all.filter((name) => !access.denied_pages.includes(name));
+  return pages.length > 0 ? { title, pages } : [];
+});
+
 /** Only narrow screens have a menu. */
 let isMenuOpen = false;
+onNavigate(() => (isMenuOpen = false));
 
 /** @param {string} name @param {Poller} poller */
 export function shell(name, poller) {
@@ -60,17 +68,21 @@ function heading(page) {
   return h("div", {}, h("h1", { tabindex: -1 }, page.title), h("p", {}, page.summary));
 }
 
+/** The URL at which a page starts. @param {string} name */
+function home(name) {
+  return url(name, { prefix: name === "keys" ? access.keys_root : null });
+}
+
 /** @param {string} current */
 function navigation(current) {
-  const onclick = () => setMenu(false);
   const onkeydown = (/** @type {KeyboardEvent} */ event) => {
     if (event.key !== "Escape" || !isMenuOpen) return;
     setMenu(false);
     document.getElementById("menu")?.focus();
   };
-  const groups = NAVIGATION.map(({ title, pages }) => {
+  const groups = MENU.map(({ title, pages }) => {
     const links = pages.map((name) =>
-      h("a", { href: name, "aria-current": name === current && "page", onclick }, icon(name), PAGES[name].title),
+      h("a", { href: home(name), "aria-current": name === current && "page" }, icon(name), PAGES[name].title),
     );
     return h("div.group", { role: "group", "aria-label": title }, h("span", { "aria-hidden": "true" }, title), links);
   });
@@ -83,7 +95,7 @@ function navigation(current) {
   return h(
     "nav",
     { "aria-label": "Pages", class: isMenuOpen && "open", onkeydown },
-    h("a.brand", { href: "overview", onclick }, logo, "Skein"),
+    h("a.brand", { href: home(MENU[0]?.pages[0] ?? "overview") }, logo, "Skein"),
     h("button", menu, icon(isMenuOpen ? "close" : "menu"), "Menu"),
     groups,
     h("button", { id: "theme", onclick: switchTheme }, icon("theme"), isDark() ? "Light theme" : "Dark theme"),
@@ -92,7 +104,7 @@ function navigation(current) {
 
 /** @param {Page<any>} page @param {Poller} poller */
 function connection(page, poller) {
-  if (page.isStatic || poller.needsSkeinUi) return null;
+  if (page.isStatic || poller.isDenied || poller.needsSkeinUi) return null;
   const { data, isPaused, isDisconnected } = poller;
   const [tone, state] = isDisconnected ? ["bad", "Disconnected"] : isPaused ? ["warn", "Paused"] : ["ok", "Live"];
   const action = isPaused ? "Resume" : "Pause";

@@ -22,6 +22,8 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 /// The client of the page for denied access cannot load a style sheet, so its style is inline.
 const DENIED_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
 const JSON: &str = "application/json";
+/// The script that describes what the user may open. As embedded, it offers everything.
+pub const ACCESS_SCRIPT: &str = "/ui/assets/access.js";
 
 /// What to do with a request.
 #[derive(Debug)]
@@ -80,6 +82,25 @@ pub fn view_response(result: Result<Bytes, ViewError>) -> Response<Bytes> {
         Err(ViewError::NotFound(message)) => error(StatusCode::NOT_FOUND, &message),
         Err(ViewError::Unavailable(message)) => error(StatusCode::SERVICE_UNAVAILABLE, &message),
     }
+}
+
+/// Builds the response for a value to save. A browser never displays it, whatever it holds.
+pub fn download_response(value: Bytes) -> Response<Bytes> {
+    let mut response = build(StatusCode::OK, "application/octet-stream", value);
+    set(&mut response, header::CONTENT_DISPOSITION, "attachment");
+    response
+}
+
+/// Builds the replacement of [`ACCESS_SCRIPT`]: the pages that the menu leaves out, and the
+/// shortest prefix that the user may list.
+pub fn access_response(denied_pages: &[&str], keys_root: &str) -> Response<Bytes> {
+    let access = json!({ "denied_pages": denied_pages, "keys_root": keys_root });
+    let script = format!("export const access = {access};\n");
+    build(
+        StatusCode::OK,
+        "text/javascript; charset=utf-8",
+        script.into(),
+    )
 }
 
 /// Builds the admin port's response to a query for [`KEYS`] or [`STORE`].

@@ -8,12 +8,17 @@ use serde_json::{Value, json};
 use store_api::keyspb::Content;
 use store_api::keyspb::content::State;
 use store_api::mvccpb::KeyValue;
+use store_api::search::Needle;
+
+use super::secrets::{holds_credentials, is_sensitive};
 
 /// How much of a value is shown, as text and as a hex dump.
 pub(super) const TEXT_BYTES_MAX: usize = 64 * 1024;
 const BINARY_BYTES_MAX: usize = 4096;
 /// How much of a value a list shows.
 const EXCERPT_CHARS_MAX: usize = 80;
+/// How much a list shows on each side of a match.
+const CONTEXT_CHARS_MAX: usize = 30;
 /// How much of one key's diff is shown.
 const DIFF_LINES_MAX: usize = 1000;
 const DIFF_CHARS_MAX: usize = 3 * TEXT_BYTES_MAX;
@@ -31,10 +36,26 @@ pub(super) fn origin() -> Origin {
 /// A key or prefix: a label for the part from `start`, and the whole for links.
 pub(super) fn name(bytes: &[u8], start: usize) -> Value {
     json!({
-        "label": escape::line(bytes.get(start..).unwrap_or_default()),
+        "label": label(bytes.get(start..).unwrap_or_default()),
         "text": escape::text(bytes).filter(|text| !text.contains(escape::is_unprintable)),
         "base64": escape::base64(bytes),
     })
+}
+
+/// A name on one line. White space at either end of a part would be invisible, so it is escaped.
+pub(super) fn label(bytes: &[u8]) -> String {
+    let hex = |space: &str| String::from_iter(space.bytes().map(|it| format!("\\x{it:02x}")));
+    let line = escape::line(bytes);
+    let parts = line.split('/').map(|part| {
+        let (before, rest) = part.split_at(part.len() - part.trim_start().len());
+        let (text, after) = rest.split_at(rest.trim_end().len());
+        hex(before) + text + &hex(after)
+    });
+    Vec::from_iter(parts).join("/")
+}
+
+pub(super) fn has_outer_space(part: &str) -> bool {
+    part.trim() != part
 }
 
 pub(super) fn value(bytes: &[u8]) -> Value {
@@ -58,6 +79,30 @@ pub(super) fn excerpt(bytes: &[u8]) -> Option<String> {
     let mut start = String::from_iter(characters.by_ref().take(EXCERPT_CHARS_MAX));
     start.extend(characters.next().map(|_| '…'));
     Some(escape::inline(&start).into_owned())
+}
+
+/// The text before the first match in a value, the match, and the text after it, each on one line.
+pub(super) fn match_excerpt(bytes: &[u8], needle: &Needle) -> Option<[String; 3]> {
+    let text = as_text(bytes)?;
+    let found = needle.find(text).filter(|found| !found.is_empty())?;
+    let characters = Vec::from_iter(text.chars());
+    let start = found.start.saturating_sub(CONTEXT_CHARS_MAX);
+    let end = characters.len().min(found.end + CONTEXT_CHARS_MAX);
+    let [before, matched, after] =
+        [start..found.start, found.clone(), found.end..end].map(|part| {
+            let part = String::from_iter(&characters[part]).replace(['\n', '\r', '\t'], " ");
+            escape::inline(&part).into_owned()
+        });
+    let ellipsis = |is_cut| if is_cut { "…" } else { "" };
+    let before = [ellipsis(start > 0), &before].concat();
+    Some([before, matched, after + ellipsis(end < characters.len())])
+}
+
+/// Whether a list would hide the value, or any other part of it looks like a credential.
+pub(super) fn has_secret(key: &[u8], value: &[u8]) -> bool {
+    let start = excerpt(value).unwrap_or_default();
+    let whole = String::from_utf8_lossy(value);
+    is_sensitive(key) || holds_credentials(&start) || holds_credentials(&whole)
 }
 
 /// Fails with the reason why the dashboard must not write or delete the key.
@@ -108,6 +153,7 @@ impl Differ {
             "name": name(key, 0),
             "before": state(before.state()),
             "after": state(after.state()),
+            "is_hidden": has_secret(key, &before.value) || has_secret(key, &after.value),
             "is_truncated": shown.len() < diff.len(),
             "diff": shown,
         })
@@ -181,6 +227,35 @@ mod tests {
         assert_eq!(excerpt(full.as_bytes()).unwrap(), full);
         assert_eq!(excerpt(full.repeat(2).as_bytes()).unwrap(), full + "…");
         assert_eq!([excerpt(b"a\0"), excerpt(b"\xff")], [None, None]);
+    }
+
+    #[test]
+    fn white_space_around_a_part_of_a_name_is_visible() {
+        assert_eq!(label(b"my app/keep"), "my app/keep");
+        assert_eq!(label(b" app/keep "), "\\x20app/keep\\x20");
+        assert_eq!(label("a\u{a0}/ /".as_bytes()), "a\\xc2\\xa0/\\x20/");
+    }
+
+    #[test]
+    fn a_match_is_shown_with_the_text_around_it() {
+        let found = |text: &str, needle| match_excerpt(text.as_bytes(), &Needle::new(needle));
+        assert_eq!(found("a\nÜBER b", "über").unwrap(), ["a ", "ÜBER", " b"]);
+        let (long, shown) = ("€".repeat(500), "€".repeat(CONTEXT_CHARS_MAX));
+        let expected = [format!("…{shown}"), "x".to_owned(), format!("{shown}…")];
+        assert_eq!(found(&format!("{long}x{long}"), "X").unwrap(), expected);
+        assert_eq!([found("a", "b"), found("a", "")], [None, None]);
+    }
+
+    #[test]
+    fn a_secret_is_found_beyond_the_start_of_a_value() {
+        let padding = "a".repeat(200);
+        assert!(has_secret(
+            b"db",
+            format!("{padding}\npassword: 1").as_bytes()
+        ));
+        assert!(has_secret(b"hook", format!("https://{padding}").as_bytes()));
+        assert!(has_secret(b"db_password", b"1"));
+        assert!(!has_secret(b"db", format!("{padding}\nhost: 1").as_bytes()));
     }
 
     #[test]

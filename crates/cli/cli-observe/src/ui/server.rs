@@ -20,6 +20,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
 
+use super::access::Access;
+
 /// Further connections wait in the listen queue.
 const CONNECTIONS_MAX: usize = 128;
 /// The largest request head. Browsers also send the cookies of other local servers.
@@ -38,6 +40,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 pub(super) async fn serve(
     listener: TcpListener,
     token: &str,
+    access: &Access,
     view: impl AsyncFn(ViewQuery) -> Response<Bytes>,
     edit: impl AsyncFn(Bytes) -> Response<Bytes>,
 ) {
@@ -48,6 +51,7 @@ pub(super) async fn serve(
             let response: Response<Bytes> = match target {
                 Target::Dashboard(Route::Respond(response)) => response,
                 Target::Dashboard(Route::Query(query)) => view(query).await,
+                Target::Access => access.response(),
                 Target::Edit => match read_body(request.into_body()).await {
                     Ok(body) => edit(body).await,
                     Err(error) => routes::view_response(Err(error)),
@@ -78,6 +82,7 @@ pub(super) async fn serve(
 
 enum Target {
     Dashboard(Route),
+    Access,
     Edit,
 }
 
@@ -89,6 +94,8 @@ fn route<B>(request: &Request<B>, token: &str) -> Target {
     // Comparing digests takes a time that reveals nothing about the token.
     if Sha256::digest(offered) != Sha256::digest(token) {
         denied("the URL lacks the token of the running `skein ui`; use the URL that it printed")
+    } else if method == Method::GET && rest == routes::ACCESS_SCRIPT {
+        Target::Access
     } else if method != Method::POST || rest != "/ui/api/edit" {
         Target::Dashboard(routes::route(method, rest, uri.query()))
     } else if is_same_origin(request) {
@@ -151,6 +158,7 @@ mod tests {
             "*",
             "/ui/",
             "/ui/api/config",
+            "/ui/assets/access.js",
             "//ui/api/config",
             "/secre/ui/api/config",
             "/secrets/ui/api/config",

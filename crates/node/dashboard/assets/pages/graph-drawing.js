@@ -18,7 +18,13 @@ const MARGIN = { top: 36, side: 16, bottom: 16 };
 export const FIT_SCALE_MIN = 0.7;
 /** With more edges than this, animation would keep the browser busy. */
 export const ANIMATED_EDGES_MAX = 120;
-export const TEXT_LEFT = 32;
+const TEXT_LEFT = 32;
+const TEXT_RIGHT = 6;
+/** The weights and sizes of graph.css, for measuring. */
+const FONTS = { name: "600 12.5px", note: "11px", label: "600 10.5px" };
+const FONT_FAMILY = getComputedStyle(document.body).fontFamily;
+const ruler = /** @type {OffscreenCanvasRenderingContext2D} */ (new OffscreenCanvas(0, 0).getContext("2d"));
+ruler.textRendering = "geometricPrecision";
 
 /** @param {Graph} graph @param {GraphNode | undefined} selected @param {number | null} zoom */
 export function drawing(graph, selected, zoom) {
@@ -113,7 +119,7 @@ export function labels(edges) {
   }
   return placed.map(({ key, x, y, rate, failure, health }) => {
     const texts = failure ? [format.rate(rate), failure] : [format.rate(rate)];
-    const width = 10 + 5.8 * Math.max(...texts.map((text) => text.length));
+    const width = 10 + Math.max(...texts.map((text) => measure(text, FONTS.label)));
     const height = 4 + 12 * texts.length;
     return h(
       "g.edge-label",
@@ -127,7 +133,6 @@ export function labels(edges) {
 /** @param {GraphNode} node @param {{ isSelected: boolean, isDimmed: boolean, isTabStop: boolean }} state */
 function box(node, { isSelected, isDimmed, isTabStop }) {
   const { id, kind, label, x, y, width, height, health, traffic } = node;
-  const textWidth = width - TEXT_LEFT - 6;
   // The path is what tells routes apart, so the kind of match moves to the second line.
   const [, matcher, path] = (kind === "route" && /^(path\w*) (.+)$/.exec(label)) || [];
   const [first, second] = path ? [path, `${matcher}, ${note(node)}`] : [label, note(node)];
@@ -146,13 +151,7 @@ function box(node, { isSelected, isDimmed, isTabStop }) {
     h("title", {}, [label, node.detail, node.reason].filter(Boolean).join("\n")),
     h("rect", { x, y, width, height, rx: 8 }),
     icon(toneOf(health), { x: x + 9, y: y + height / 2 - 8 }),
-    // A nested drawing clips text that is wider than its estimate.
-    h(
-      "svg",
-      { x: x + TEXT_LEFT, y, width: textWidth, height },
-      h("text.name", { y: height / 2 - 3 }, shorten(first, textWidth / 6.8)),
-      h("text.note", { y: height / 2 + 12 }, shorten(second, textWidth / 5.5)),
-    ),
+    boxText(node, first, second),
   );
 }
 
@@ -169,10 +168,39 @@ function note({ detail, endpoints, traffic }) {
   return traffic.requests_per_second > 0 ? format.rate(traffic.requests_per_second) : "no traffic";
 }
 
-/** Cuts out the middle, because similar names usually differ at the end. @param {string} text @param {number} max */
-export function shorten(text, max) {
+/**
+ * The two lines of a box, shortened to its width.
+ * @param {{ x: number, y: number, width: number, height: number }} bounds
+ * @param {string} name
+ * @param {string} note
+ */
+export function boxText({ x, y, width, height }, name, note) {
+  const [left, middle, widthMax] = [x + TEXT_LEFT, y + height / 2, width - TEXT_LEFT - TEXT_RIGHT];
+  return [
+    h("text.name", { x: left, y: middle - 3 }, shorten(name, FONTS.name, widthMax)),
+    h("text.note", { x: left, y: middle + 12 }, shorten(note, FONTS.note, widthMax)),
+  ];
+}
+
+/**
+ * Cuts out the middle, because similar names usually differ at the end.
+ * @param {string} text
+ * @param {string} font
+ * @param {number} widthMax
+ */
+function shorten(text, font, widthMax) {
+  const width = measure(text, font);
+  if (width <= widthMax) return text;
   const characters = [...text];
-  if (characters.length <= max) return text;
-  const half = Math.floor((max - 1) / 2);
-  return `${characters.slice(0, half).join("")}…${characters.slice(-half).join("")}`;
+  for (let half = Math.ceil((characters.length * widthMax) / width / 2); half > 0; half--) {
+    const short = `${characters.slice(0, half).join("")}…${characters.slice(-half).join("")}`;
+    if (measure(short, font) <= widthMax) return short;
+  }
+  return "…";
+}
+
+/** @param {string} text @param {string} font */
+function measure(text, font) {
+  ruler.font = `${font} ${FONT_FAMILY}`;
+  return ruler.measureText(text).width;
 }

@@ -19,7 +19,7 @@ export function target(parameter, { text, base64 }) {
 }
 
 /** @param {KeyChange} change */
-export function keyChange({ name, before, after, diff, is_truncated }) {
+export function keyChange({ name, before, after, diff, is_hidden, is_truncated }) {
   const action = after === "absent" ? "deleted" : before === "absent" ? "created" : "changed";
   const notes = [
     MISSING[before] && `The earlier value ${MISSING[before]}.`,
@@ -32,6 +32,11 @@ export function keyChange({ name, before, after, diff, is_truncated }) {
     { key: name.base64 },
     h("header", {}, badge(action), link("keys", { ...target("key", name), history: "true" }, name.label)),
     notes.length > 0 && h("p.omitted", {}, notes.join(" ")),
-    diff && unified(diff),
+    diff && (is_hidden ? hidden(diff) : unified(diff)),
   );
+}
+
+/** Keeps a diff off the screen until the user opens it. @param {string} diff */
+function hidden(diff) {
+  return h("details", {}, h("summary.omitted", {}, "Hidden, because it may be a credential"), unified(diff));
 }

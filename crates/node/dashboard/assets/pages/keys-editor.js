@@ -1,10 +1,10 @@
 // Creates, edits, deletes and restores keys: a draft, its preview, and the commit. Drafts are kept apart from the view,
-// so they survive a refresh, a refusal and a visit to another page.
+// so typed text survives a refresh, a refusal and a visit to another page.
 
 /** @import { KeyPreview, KeySelection } from "../views.js" */
 import { h } from "../dom.js";
 import * as format from "../format.js";
-import { navigate, redraw, reload, url } from "../router.js";
+import { navigate, onNavigate, redraw, reload, url } from "../router.js";
 import { card, message, notice, omitted } from "../widgets.js";
 import { keyChange } from "./keys-change.js";
 
@@ -20,6 +20,7 @@ import { keyChange } from "./keys-change.js";
  * @property {KeyPreview} [preview]
  * @property {string} [error]
  * @property {boolean} [isBusy]
+ * @property {boolean} [isTouched] Whether the user has typed in it.
  */
 
 /** Keeps a browser, and a phone's keyboard, from changing what is typed. */
@@ -30,18 +31,27 @@ const drafts = new Map();
 /** The last commit. @type {{ href: string, text: string } | null} */
 let committed = null;
 
+// A question that the user has walked away from is not asked again, and its preview may be out of date.
+onNavigate(() => {
+  for (const [href, draft] of drafts) {
+    if (draft.isTouched) delete draft.preview;
+    else drafts.delete(href);
+  }
+});
+addEventListener("beforeunload", (event) => {
+  if ([...drafts.values()].some((draft) => draft.isTouched)) event.preventDefault();
+});
+
 /** @param {string} prefix */
 export function startCreate(prefix) {
   drafts.set(location.href, { action: { create: { key: prefix, text: "" } }, title: "New key" });
-  redraw();
-  document.getElementById("name")?.focus();
+  redrawAndFocus("name");
 }
 
 /** @param {Edit} edit */
 export function startEdit(edit) {
   drafts.set(location.href, { action: { edit }, title: "Edit the value" });
-  redraw();
-  document.getElementById("draft")?.focus();
+  redrawAndFocus("draft");
 }
 
 /** @param {Delete} key @param {string} next The URL of its folder. */
@@ -59,6 +69,12 @@ function startWithPreview(draft) {
   drafts.set(location.href, draft);
   scrollTo(0, 0);
   requestPreview(draft);
+}
+
+/** Focuses the first of these elements that exists. @param {...string} ids */
+function redrawAndFocus(...ids) {
+  redraw();
+  ids.map((id) => document.getElementById(id)).find(Boolean)?.focus({ preventScroll: true });
 }
 
 /** Reports the last commit, until the user goes on to something else. */
@@ -84,28 +100,35 @@ export function editor() {
   };
   const cancel = () => {
     drafts.delete(location.href);
-    // The error may mean that the view is out of date.
-    if (error) reload();
+    // Another client may have changed the key meanwhile.
+    reload();
   };
-  const [confirm, tone] = action.delete ? ["Delete key", "primary danger"] : ["Commit", "primary"];
+  const back = () => {
+    delete draft.preview;
+    redrawAndFocus("draft");
+  };
+  const danger = action.delete ? "Delete key" : preview?.overwrites && "Overwrite";
+  const [confirm, tone] = danger ? [danger, "primary danger"] : ["Commit", "primary"];
+  // The user has just seen the text that they typed.
+  const changes = preview?.changes.map((change) => keyChange(typed ? { ...change, is_hidden: false } : change));
   const aside = h(
     "div.links",
     {},
     button("Cancel", cancel),
-    preview && typed && button("Back", () => delete draft.preview),
+    preview && typed && button("Back", back),
     !preview && button("Preview", () => requestPreview(draft)),
     preview && preview.writes > 0 && button(confirm, () => commit(draft, preview.id), { id: "commit", class: tone }),
   );
   const body = h(
     "div.body",
-    {},
+    { oninput: () => (draft.isTouched = true) },
     error && h("div", { key: "error", role: "alert" }, notice("bad", message(error))),
     preview?.warning && notice("warn", message(preview.warning)),
-    !preview && action.create && nameField(action.create, isBusy),
+    !preview && action.create && nameField(action.create, draft),
     preview ? h("p", {}, summary(preview)) : typed && textField(typed, isBusy),
   );
   const rest = preview && omitted(preview.writes - preview.changes.length, "To see all, use skein kv restore.");
-  return [card({ title, aside }, body, preview?.changes.map(keyChange), rest)];
+  return [card({ title, aside }, body, changes, rest)];
 }
 
 /** @param {KeyPreview} preview */
@@ -115,10 +138,13 @@ function summary({ writes, deletes }) {
   return `This writes ${format.plural(writes - deletes, "key")} and deletes ${format.whole(deletes)}.`;
 }
 
-/** @param {Create} create @param {boolean | undefined} readonly */
-function nameField(create, readonly) {
+/** @param {Create} create @param {Draft} draft */
+function nameField(create, draft) {
   const oninput = (/** @type {{ target: HTMLInputElement }} */ event) => (create.key = event.target.value);
-  const input = h("input", { ...VERBATIM, id: "name", value: create.key, readonly, oninput });
+  const onkeydown = (/** @type {KeyboardEvent} */ event) => {
+    if (event.key === "Enter" && !event.isComposing && !draft.isBusy) requestPreview(draft);
+  };
+  const input = h("input", { ...VERBATIM, id: "name", value: create.key, readonly: draft.isBusy, oninput, onkeydown });
   return h("label.field", { key: "name" }, "Name", input);
 }
 
@@ -132,7 +158,8 @@ function textField(typed, readonly) {
 /** @param {Draft} draft */
 async function requestPreview(draft) {
   draft.preview = await send(draft, draft.action, "nothing was written");
-  redraw();
+  // Never the button that commits, because Enter may still be held down.
+  redrawAndFocus("back", "preview", "cancel");
 }
 
 /** @param {Draft} draft @param {string} id */
@@ -141,7 +168,8 @@ async function commit(draft, id) {
   const result = await send(draft, { commit: { id } }, "check in the history whether the change was written");
   delete draft.preview;
   if (result) drafts.delete(href);
-  if (!result || href !== location.href) return redraw();
+  if (href !== location.href) return redraw();
+  if (!result) return redrawAndFocus("preview");
   const { create, delete: deleted } = draft.action;
   navigate(create ? url("keys", { key: create.key, value: "true" }) : (draft.next ?? href));
   const text = `${deleted ? "The key is deleted. " : ""}Committed as revision ${result.revision}.`;

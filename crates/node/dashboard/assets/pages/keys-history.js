@@ -7,8 +7,8 @@ import { card, empty, message, time } from "../widgets.js";
 import { keyChange } from "./keys-change.js";
 import { startRestore } from "./keys-editor.js";
 
-/** @param {KeyHistory} history @param {boolean} canEdit @param {number} nowMs */
-export function historyCards(history, canEdit, nowMs) {
+/** @param {KeyHistory} history @param {{ canWrite: boolean, needsEditFlag: boolean }} mode @param {number} nowMs */
+export function historyCards(history, { canWrite, needsEditFlag }, nowMs) {
   const { selection, changes, has_more, oldest_revision, restorable_revision, policy } = history;
   const firsts = changes.filter((change, index) => change.revision !== changes[index - 1]?.revision);
   const cards = firsts.map(({ revision, author, time_ms }) => {
@@ -16,7 +16,7 @@ export function historyCards(history, canEdit, nowMs) {
     const label = `Restore ${selection.prefix ? "prefix" : "key"} to before this`;
     const aside = [
       h("span.quiet", {}, time_ms > 0 && time(time_ms, nowMs), author && ` by ${author}`),
-      canEdit && h("button.button.restore", { onclick }, label),
+      canWrite && h("button.button.restore", { onclick }, label),
     ];
     const own = changes.filter((change) => change.revision === revision);
     const reason = own.find((change) => change.message)?.message;
@@ -29,7 +29,7 @@ export function historyCards(history, canEdit, nowMs) {
       ? "Before that it lacks some keys; `skein kv restore --skip-missing` restores the others."
       : "",
     policy ? `KeyPolicy/${policy} keeps it.` : "Only a KeyPolicy keeps it past compaction, with authors.",
-    canEdit ? "" : "To restore keys, run `skein ui --edit`.",
+    needsEditFlag ? "To restore keys, run `skein ui --edit`." : "",
   ];
   const last = changes[changes.length - 1];
   const older = has_more && urlWith({ from_revision: last.revision, from_base64: last.name.base64 });

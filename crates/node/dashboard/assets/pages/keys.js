@@ -1,6 +1,8 @@
 // The store's keys: the folders and keys with a prefix, the matches of a search, a history, or one key.
 
+/** @import { Content } from "../dom.js" */
 /** @import { Key, KeyListing, KeyName, KeyRow, KeyValue, Keys, LastChange } from "../views.js" */
+import { access } from "../access.js";
 import { h } from "../dom.js";
 import * as format from "../format.js";
 import { icon } from "../icons.js";
@@ -19,22 +21,26 @@ const PARAMETERS = [...SELECTORS, "from_base64", "from_revision", "value", "sear
 /** @type {import("../page.js").Page<Keys>} */
 export const keys = {
   title: "Keys",
-  summary: "The keys you may read; reload to see changes",
+  summary: "The keys you may read; press Current to see changes",
   isStatic: true,
   query: (parameters) =>
     new URLSearchParams([...[...parameters].filter(([name]) => PARAMETERS.includes(name)), ["summary", "true"]]),
   controls: (parameters) => [form(parameters), searchForm(parameters), tabs(parameters)],
-  render({ mesh, path, listing, matches, key, history, can_edit, origin }, parameters) {
+  render({ mesh, path, listing, matches, key, history, can_edit, is_read_only, origin }, parameters) {
     const isContinued = parameters.has("from_base64");
     const onclick = () => startCreate(parameters.get("prefix") ?? "");
-    const create = can_edit && h("button.button", { id: "create", onclick }, icon("plus"), "New key");
+    const canWrite = can_edit && !is_read_only;
+    const create = canWrite && h("button.button", { id: "create", onclick }, icon("plus"), "New key");
+    const hint = can_edit ? "" : "Add one with `skein put`, or use `skein ui --edit`.";
+    const noKeys = empty("No keys have this prefix", hint);
+    const noMatches = empty(`No name or value contains “${parameters.get("search")}”`);
     const content = editor() ?? [
-      listing && listingCard(listing, { isContinued, noun: "key", aside: create }, origin.time_ms),
-      matches && listingCard(matches, { isContinued, noun: "matching key" }, origin.time_ms),
+      listing && listingCard(listing, { isContinued, noun: "key", none: noKeys, aside: create }, origin.time_ms),
+      matches && listingCard(matches, { isContinued, noun: "matching key", none: noMatches }, origin.time_ms),
       key && keyCards(key, path, origin.time_ms),
-      history && historyCards(history, can_edit, origin.time_ms),
+      history && historyCards(history, { canWrite, needsEditFlag: !can_edit }, origin.time_ms),
     ];
-    const where = can_edit && h("p.quiet", { key: "mesh", id: "mesh" }, "Changes go to the mesh ", h("code", {}, mesh));
+    const where = canWrite && h("p.quiet", { key: "mesh", id: "mesh" }, "Changes go to the mesh ", h("code", {}, mesh));
     return [breadcrumbs(path), where, outcome(), ...content];
   },
 };
@@ -60,7 +66,7 @@ function searchForm(parameters) {
   const onsubmit = (/** @type {SubmitEvent} */ event) => {
     event.preventDefault();
     const search = String(new FormData(/** @type {HTMLFormElement} */ (event.target)).get("search"));
-    navigate(url("keys", { prefix, prefix_base64, search }));
+    navigate(url("keys", prefix_base64 ? { prefix_base64, search } : { prefix: prefix ?? access.keys_root, search }));
   };
   const label = "Text in a name or value";
   const props = { name: "search", placeholder: label, "aria-label": label, autocomplete: "off", spellcheck: "false" };
@@ -78,7 +84,7 @@ function form(parameters) {
     event.preventDefault();
     const text = String(new FormData(/** @type {HTMLFormElement} */ (event.target)).get("text"));
     const isKey = event.submitter?.getAttribute("name") === "key";
-    navigate(url("keys", isKey ? { key: text, value: "true" } : { prefix: text }));
+    navigate(url("keys", isKey && text ? { key: text, value: "true" } : { prefix: text || access.keys_root }));
   };
   const input = h("input", {
     id: "search",
@@ -100,18 +106,25 @@ function form(parameters) {
 
 /** @param {KeyName[]} path */
 function breadcrumbs(path) {
-  const parts = path.map((name, index) =>
-    index < path.length - 1 ? link("keys", target("prefix", name), name.label) : h("strong", {}, name.label),
-  );
-  return path.length > 0 && h("p.key-path", {}, link("keys", {}, "All keys"), parts);
+  const parts = path.map((name, index) => {
+    if (index === path.length - 1) return h("strong", {}, name.label);
+    return isAboveRoot(name) ? h("span", {}, name.label) : link("keys", target("prefix", name), name.label);
+  });
+  const root = link("keys", { prefix: access.keys_root }, access.keys_root ? "Your keys" : "All keys");
+  return path.length > 0 && h("p.key-path", {}, root, parts);
+}
+
+/** Whether a folder holds more than the user may list. @param {KeyName} folder */
+function isAboveRoot({ text }) {
+  return text !== null && text !== access.keys_root && access.keys_root.startsWith(text);
 }
 
 /**
  * @param {KeyListing} listing
- * @param {{ isContinued: boolean, noun: string, aside?: import("../dom.js").Content }} head
+ * @param {{ isContinued: boolean, noun: string, none: Content, aside?: Content }} head
  * @param {number} nowMs
  */
-function listingCard({ rows, count, next_base64 }, { isContinued, noun, aside }, nowMs) {
+function listingCard({ rows, count, next_base64 }, { isContinued, noun, none, aside }, nowMs) {
   const pages = [
     isContinued && h("a", { key: "first", href: urlWith({ from_base64: null }) }, "First page"),
     next_base64 && h("a", { href: urlWith({ from_base64: next_base64 }), onclick: () => scrollTo(0, 0) }, "Next page"),
@@ -123,11 +136,10 @@ function listingCard({ rows, count, next_base64 }, { isContinued, noun, aside },
     columns.push({ title: "Changed", class: "narrow quiet", cell: (row) => lastChange(row.summary?.changed, nowMs) });
   }
   const body = table(rows, (row) => `${row.kind} ${row.name.base64}`, columns);
-  const none = isContinued ? "This is the end of the list" : `No ${noun}s have this prefix`;
-  const hint = isContinued || noun !== "key" || aside ? "" : "Add one with `skein put`, or use `skein ui --edit`.";
+  const end = isContinued ? empty("This is the end of the list") : none;
   return card(
     { title: format.plural(count, isContinued ? `more ${noun}` : noun), aside },
-    rows.length > 0 ? body : empty(next_base64 ? "None so far; the next page searches further" : none, hint),
+    rows.length > 0 ? body : next_base64 ? empty("None so far; the next page searches further") : end,
     pages.some(Boolean) && h("p.omitted.links", {}, pages),
   );
 }
@@ -146,7 +158,8 @@ function rowName({ kind, name, details }) {
 /** @param {KeyRow} row */
 function rowValue({ summary }) {
   if (!summary) return null;
-  const { kind, bytes, text } = summary;
+  const { kind, bytes, text, match } = summary;
+  if (match) return h("span.mono", {}, match[0], h("mark", {}, match[1]), match[2]);
   if (text) return h("span.mono", {}, text);
   const size = format.bytes(bytes);
   const notes = { text: bytes > 0 ? "white space" : "empty", binary: `binary, ${size}`, large: size, hidden: "hidden" };
@@ -176,16 +189,17 @@ function keyCards(key, path, nowMs) {
   const onclick = () => startEdit({ key_base64: name.base64, mod_revision, text: editable_text ?? "" });
   const edit = editable_text !== undefined && h("button.button", { id: "edit", onclick }, "Edit");
   const reason = not_editable && h("p.omitted", { key: "reason" }, message(`${format.capitalized(not_editable)}.`));
-  const next = url("keys", folder && target("prefix", folder));
+  const next = url("keys", folder && !isAboveRoot(folder) ? target("prefix", folder) : { prefix: access.keys_root });
   const confirm = () => startDelete({ key_base64: name.base64, mod_revision }, next);
   const remove = key.can_delete && h("button.button.danger", { id: "delete", onclick: confirm }, "Delete");
-  const aside = h("div.links", {}, toggle, edit, remove);
+  const file = { id: "download", href: url("api/download", { key_base64: name.base64 }), download: name.label };
+  const aside = h("div.links", {}, toggle, h("a.button", file, "Download"), edit, remove);
   return [card({ title: "Value", aside }, reason, value && valueText(value)), card({ title: "Details" }, about)];
 }
 
 /** @param {KeyValue} value */
 function valueText({ bytes, shown_bytes, text }) {
   if (bytes === 0) return empty("The value is empty");
-  const cut = `These are the first ${format.whole(shown_bytes)} bytes. \`skein get --print-value-only\` prints all.`;
-  return [shown_bytes < bytes && h("p.omitted", {}, message(cut)), h("pre.text", { tabindex: 0 }, text)];
+  const cut = `These are the first ${format.whole(shown_bytes)} bytes. Download the value to see all of it.`;
+  return [shown_bytes < bytes && h("p.omitted", {}, cut), h("pre.text", { tabindex: 0 }, text)];
 }

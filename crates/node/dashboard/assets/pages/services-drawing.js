@@ -6,7 +6,7 @@ import * as format from "../format.js";
 import { icon } from "../icons.js";
 import { urlWith } from "../router.js";
 import { toneOf } from "../widgets.js";
-import { ANIMATED_EDGES_MAX, FIT_SCALE_MIN, TEXT_LEFT, labels, line, shorten } from "./graph-drawing.js";
+import { ANIMATED_EDGES_MAX, FIT_SCALE_MIN, boxText, labels, line } from "./graph-drawing.js";
 
 const MARGIN = 16;
 const ARROW = { length: 9, halfWidth: 5 };
@@ -52,7 +52,6 @@ function arrow({ caller, service, points, health }) {
 function box({ name, protocol, segments, health, traffic, bounds }, isFocus) {
   if (!bounds) return null;
   const [x, y, width, height] = bounds;
-  const textWidth = width - TEXT_LEFT - 6;
   const rate = traffic.requests_per_second;
   const kind = protocol ?? (name === "edge" ? "edge listeners" : "not in the config");
   const note = [kind, rate > 0 && format.rate(rate), ...segments].filter(Boolean).join(", ");
@@ -67,11 +66,6 @@ function box({ name, protocol, segments, health, traffic, bounds }, isFocus) {
     h("title", {}, `${name}\n${note}`),
     h("rect", { x, y, width, height, rx: 8 }),
     icon(toneOf(health), { x: x + 9, y: y + height / 2 - 8 }),
-    h(
-      "svg",
-      { x: x + TEXT_LEFT, y, width: textWidth, height },
-      h("text.name", { y: height / 2 - 3 }, shorten(name, textWidth / 6.8)),
-      h("text.note", { y: height / 2 + 12 }, shorten(note, textWidth / 5.5)),
-    ),
+    boxText({ x, y, width, height }, name, note),
   );
 }

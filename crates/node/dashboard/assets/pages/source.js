@@ -31,7 +31,7 @@ export function changeCard({ resource, action, diff }) {
 
 /** @param {string} text @param {(line: string) => import("../dom.js").Tree} draw */
 function lines(text, draw) {
-  const all = text.trimEnd().split("\n");
+  const all = text.replace(/\n$/, "").split("\n");
   return [
     h("pre.source", { tabindex: 0 }, all.slice(0, LINES_MAX).map(draw)),
     omitted(all.length - LINES_MAX, "The skein config commands print every line."),
