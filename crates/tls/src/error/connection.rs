@@ -14,6 +14,7 @@ pub struct TlsError {
     kind: TlsErrorKind,
     text: String,
     has_advice: bool,
+    server_name: Option<Box<str>>,
 }
 
 /// The category of a [`TlsError`].
@@ -95,6 +96,19 @@ impl TlsError {
         self.kind
     }
 
+    /// On a server, the name that the client asked for (SNI). It is a valid DNS name.
+    pub fn server_name(&self) -> Option<&str> {
+        self.server_name.as_deref()
+    }
+
+    pub(crate) fn with_server_name(self, name: Option<&str>) -> Self {
+        let server_name = name.map(Into::into);
+        Self {
+            server_name,
+            ..self
+        }
+    }
+
     /// Whether the text names a misconfiguration and its fix.
     pub(crate) fn has_advice(&self) -> bool {
         self.has_advice
@@ -106,6 +120,7 @@ impl TlsError {
             kind,
             text,
             has_advice: true,
+            server_name: None,
         }
     }
 
@@ -119,6 +134,7 @@ impl TlsError {
         Self {
             kind: classify(error),
             has_advice: advice.is_some(),
+            server_name: None,
             text: advice.unwrap_or_else(|| error.to_string()),
         }
     }
@@ -128,6 +144,7 @@ impl TlsError {
             kind: TlsErrorKind::Protocol,
             text: error.to_string(),
             has_advice: false,
+            server_name: None,
         }
     }
 }

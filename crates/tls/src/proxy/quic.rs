@@ -105,7 +105,8 @@ impl QuicSession {
             (false, _) => Space::ApplicationData,
         };
         let result = self.connection.read_hs_in_space(received, space);
-        result.map_err(|error| TlsError::from_rustls(&error))
+        let name = self.connection.server_name();
+        result.map_err(|error| TlsError::from_rustls(&error).with_server_name(name))
     }
 
     /// The code of the fatal alert, after a failure.

@@ -125,7 +125,7 @@ impl Session {
     }
 
     fn failure(&self, error: &rustls::Error) -> TlsError {
-        let failure = TlsError::from_rustls(error);
+        let failure = TlsError::from_rustls(error).with_server_name(self.server_name());
         if let Some((log, server)) = self.log.as_ref().filter(|_| self.is_handshaking()) {
             log.record(*server, &failure);
         }
@@ -224,11 +224,14 @@ impl Session {
 
     /// What the handshake agreed on, once it has got that far.
     pub fn negotiated(&self) -> Option<Negotiated> {
-        let server_name = match &self.connection {
+        Negotiated::new(&self.connection, self.server_name())
+    }
+
+    fn server_name(&self) -> Option<&str> {
+        match &self.connection {
             Connection::Server(server) => server.server_name(),
             Connection::Client(_) => None,
-        };
-        Negotiated::new(&self.connection, server_name)
+        }
     }
 
     /// The identity in the peer's verified certificate, if it sent one.

@@ -2,13 +2,14 @@
 //!
 //! Each has a timeout, and failures are counted by cause.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use proxy_config::compiled::{Listener, ProxyProtocol};
 use proxy_filters::CountPermit;
-use tls::{ACME_ALPN, ServerContext, TlsError};
+use tls::{ACME_ALPN, ServerContext, TlsError, TlsErrorKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -316,6 +317,50 @@ pub(super) fn report_tls_error(
     } else {
         tracing::debug!(%peer, error = %cause, "TLS handshake failed");
     }
-    opening.handshake_rejected(&format_args!("the TLS handshake failed: {cause}"));
+    let opening = Opening {
+        server_name: cause.server_name(),
+        ..*opening
+    };
+    opening.handshake_rejected(&fmt::from_fn(|f| {
+        explain_tls_error(f, &opening.listener.config, acceptor, cause)
+    }));
     HandshakeFailure::Tls(cause.kind())
+}
+
+/// Writes why a handshake failed. A missing certificate is explained by the listener's config.
+fn explain_tls_error(
+    f: &mut fmt::Formatter<'_>,
+    listener: &Listener,
+    acceptor: &ServerContext,
+    cause: &TlsError,
+) -> fmt::Result {
+    const UNROUTED: &str = "no VirtualHost has this domain";
+    let is_unrouted = |name: &str| {
+        let host = format!("{name}:{}", listener.bind.port());
+        (listener.router()).is_some_and(|router| router.virtual_host(&host).is_none())
+    };
+    match (cause.kind(), cause.server_name()) {
+        (TlsErrorKind::UnknownName, None) => {
+            f.write_str("no certificate for a client that sends no server name (SNI)")
+        }
+        (TlsErrorKind::UnknownName, Some(name)) => {
+            let reason = if acceptor.has_certificate_for(name) {
+                "the client does not support the type of its key"
+            } else if is_unrouted(name) {
+                UNROUTED
+            } else if listener.issuer().is_some() {
+                "none has been issued (see skein cert list)"
+            } else {
+                "none of the Listener's certificates has this name"
+            };
+            write!(f, "no certificate for {name}: {reason}")
+        }
+        // The client has rejected the listener's default certificate.
+        (TlsErrorKind::Alert, Some(name))
+            if is_unrouted(name) && !acceptor.has_certificate_for(name) =>
+        {
+            write!(f, "the TLS handshake failed: {cause}; {UNROUTED}")
+        }
+        _ => write!(f, "the TLS handshake failed: {cause}"),
+    }
 }
