@@ -100,9 +100,13 @@ fn one_node_shows_the_whole_mesh_even_without_a_quorum() {
     let top: Top = view(n1, "top?sort=errors&limit=1");
     assert_eq!((&*top.rows[0].name, top.omitted), ("shop cart", 1));
     assert_eq!(view::<Top>(n1, "top?node=n1").rows, []);
+    let expected = format!(
+        "Cluster/api: 1 of 2 endpoints is down: {}: status 503 (from n1, n2, n3)",
+        sick.address
+    );
     let overview = view_when(n1, "overview", |it: &Overview| {
         let mut problems = it.problems.iter().map(|it| &it.message);
-        !it.history.is_empty() && problems.any(|it| it == "Cluster/api: 1 of 2 endpoints is down")
+        !it.history.is_empty() && problems.any(|it| *it == expected)
     });
     assert_eq!((overview.listeners, overview.clusters), (2, 3));
     failed_requests_can_be_found(n1);

@@ -19,7 +19,8 @@ const URL: &str = "http://web.skein/";
 /// Appends the name of its release to the file `$0`.
 const COMMAND: &str = r#"basename "$(pwd -P)" >> "$0"; exec sleep 600"#;
 
-/// An instance of `web`. The name of a release ends in the status of all its responses.
+/// An instance of `web`. The name of a release ends in the status of all its responses, or in
+/// `hangs`. While a file `outage` is beside the releases, each of them responds with 500.
 struct Web {
     run: Child,
     journal: PathBuf,
@@ -84,8 +85,13 @@ fn serve(mut stream: &TcpStream, journal: &Path) {
         if !line.is_empty() {
             continue;
         }
-        let starts = fs::read_to_string(journal).unwrap_or_default();
+        let read = || fs::read_to_string(journal).unwrap_or_default();
+        let starts = until_some("the release no longer hangs", || {
+            Some(read()).filter(|it| !it.ends_with("-hangs\n"))
+        });
         let status = starts.trim_end().rsplit('-').next().unwrap();
+        let is_down = journal.with_file_name("outage").exists();
+        let status = if is_down { "500" } else { status };
         let rest = if is_stream {
             "content-type: text/event-stream\r\n\r\ndata: first\n\n"
         } else {
@@ -173,6 +179,57 @@ fn a_release_that_fails_its_calls_reaches_one_instance_and_is_undone() {
 }
 
 #[test]
+fn a_release_that_never_responds_is_undone() {
+    let (mesh, [web]) = start::<1>("r1-200");
+    let work = || {
+        let failed = deploy(&mesh, "r2-hangs", &[]).exits(1).stderr;
+        assert!(failed.contains("3 calls got no response in"), "{failed}");
+        until("the instance has returned", || web.starts().len() == 3);
+    };
+    // Three clients, each of which waits for its response.
+    under_traffic(&mesh, || {
+        under_traffic(&mesh, || under_traffic(&mesh, work));
+    });
+    assert_eq!(web.starts(), ["r1-200", "r2-hangs", "r1-200"]);
+}
+
+#[test]
+fn a_dependency_that_fails_during_the_trial_undoes_no_release() {
+    let (mesh, instances) = start::<2>("r1-200");
+    let (outage, node) = (mesh.dir.path().join("outage"), &mesh.nodes[0]);
+    under_traffic(&mesh, || {
+        std::thread::scope(|scope| {
+            scope.spawn(|| deploy(&mesh, "r2-200", &[]).ok());
+            until("the trial has begun", || instances[0].starts().len() == 2);
+            fs::write(&outage, "").unwrap();
+            // Without the other instance, half as many errors would undo the release.
+            let caller = node.connect_as("visitor", node.service_proxy());
+            for _ in 0..400 {
+                caller.request("GET", URL, &[]);
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            fs::remove_file(&outage).unwrap();
+        });
+    });
+    for instance in &instances {
+        assert_eq!(instance.starts(), ["r1-200", "r2-200"]);
+    }
+}
+
+#[test]
+fn a_previous_release_that_was_deleted_is_reported() {
+    let (mesh, [web]) = start::<1>("r1-200");
+    under_traffic(&mesh, || {
+        fs::remove_dir(mesh.dir.path().join("r1-200")).unwrap();
+        let failed = deploy(&mesh, "r2-500", &[]).exits(1).stderr;
+        let expected = "the directory of the previous release has been deleted";
+        assert!(failed.contains(expected), "{failed}");
+    });
+    until("it has started again", || web.starts().len() == 3);
+    assert_eq!(web.starts(), ["r1-200", "r2-500", "r2-500"]);
+}
+
+#[test]
 fn repairs_and_changed_statuses_go_through_as_events_without_warnings() {
     let (mesh, instances) = start::<2>("r1-500");
     let releases = ["r1-500", "r2-500", "r3-404", "r4-302"];
@@ -208,7 +265,7 @@ fn an_idle_service_passes_and_an_unplanned_stop_is_a_warning() {
         format!("{{kind: Service, name: web, nodes: all, probe: {{{probe}, every: 100ms}}}}")
     };
     for (probe, message) in [
-        ("http: /", "fails its health checks"),
+        ("http: /", "fails its health checks: status 500 (from n1)"),
         ("tcp: true", "passes its health checks again"),
     ] {
         mesh.try_apply(&probed(probe), &[]).ok();

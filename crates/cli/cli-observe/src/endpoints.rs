@@ -7,6 +7,7 @@ use cli_base::client::views::{ViewQuery, note_missing_nodes, parse_limit, qualif
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
 use cli_base::output::{Output, StyledReport, TextWriter};
+use mesh_report::cause::CauseRow;
 use mesh_report::view::{EndpointRow, EndpointState, Endpoints, ViewName};
 use serde::Serialize;
 
@@ -77,6 +78,7 @@ impl StyledReport for EndpointsReport {
             "ERRORS",
             "PROBERS",
             "EJECTED BY",
+            "CAUSE",
         ]);
         for endpoint in &self.0.endpoints {
             let state = match endpoint.state {
@@ -95,6 +97,7 @@ impl StyledReport for EndpointsReport {
                 share(traffic.errors_per_second, traffic),
                 probers(endpoint),
                 ejections(endpoint),
+                CauseRow::summary(&endpoint.causes),
             ]);
         }
         table.write(out)
@@ -130,6 +133,7 @@ mod tests {
             "cluster": "default/web",
             "address": "10.0.0.1:80",
             "state": "ejected",
+            "causes": [{"code": "status_503", "message": "status 503", "nodes": ["n2"]}],
             "probes": [{"node": "n1", "healthy": true}, {"node": "n2", "healthy": false}],
             "ejections": [{"node": "n3", "reason": "consecutive_5xx", "remaining_ms": 1200}],
         }]});
@@ -137,7 +141,8 @@ mod tests {
         let row: Vec<_> = text.lines().nth(1).unwrap().split_whitespace().collect();
         assert_eq!(
             row.join(" "),
-            "web 10.0.0.1:80 - EJECTED 0 0% n1:pass,n2:fail n3 (consecutive_5xx, 2s left)"
+            "web 10.0.0.1:80 - EJECTED 0 0% n1:pass,n2:fail n3 (consecutive_5xx, 2s left) \
+             status 503 (from n2)"
         );
     }
 }

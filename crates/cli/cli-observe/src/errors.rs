@@ -166,6 +166,7 @@ fn write_details(request: &ErrorRow, out: &mut dyn Write) -> io::Result<()> {
         ("virtual host", short_name(&request.virtual_host).to_owned()),
         ("route", request.route.clone()),
         ("cluster", short_name(&request.cluster).to_owned()),
+        ("instance", request.instance.clone()),
         ("endpoint", request.endpoint.clone()),
         ("attempts", attempts.unwrap_or_default()),
     ];
@@ -183,19 +184,27 @@ fn status(request: &ErrorRow) -> String {
     }
 }
 
-/// The method and URL of a request, or the protocol and listener of a connection.
+/// The method and URL of a request, or the protocol, listener and server name of a connection.
 fn summary(request: &ErrorRow) -> String {
-    match request.method.is_empty() {
-        true => format!("{} to {}", request.protocol, request.listener),
-        false => format!("{} {}{}", request.method, request.host, request.path),
+    let (protocol, listener) = (&request.protocol, &request.listener);
+    match (&*request.method, &*request.host) {
+        ("", "") => format!("{protocol} to {listener}"),
+        ("", host) => format!("{protocol} to {listener} for {host}"),
+        (method, host) => format!("{method} {host}{}", request.path),
     }
 }
 
 fn reason(request: &ErrorRow) -> String {
-    match (&*request.reason, &*request.endpoint) {
-        ("", "") => "sent by the route or a filter".to_owned(),
-        ("", endpoint) => format!("sent by the upstream {endpoint}"),
-        (reason, _) => reason.to_owned(),
+    let (kind, address) = match &*request.instance {
+        "" => ("upstream", request.endpoint.clone()),
+        name => ("instance", format!("{name} at {}", request.endpoint)),
+    };
+    match (&*request.cause, &*request.reason, &*request.endpoint) {
+        ("", "", "") => "sent by the route or a filter".to_owned(),
+        ("", "", _) => format!("sent by the {kind} {address}"),
+        ("", reason, _) => reason.to_owned(),
+        (cause, reason, "") => format!("{cause}: {reason}"),
+        (cause, reason, _) => format!("{cause}: {reason} ({address})"),
     }
 }
 

@@ -38,8 +38,10 @@ impl MeshCommand for ServicesCommand {
                 .with("limit", Some(self.limit))
         };
         let mut view: Instances = query().send(session).await?;
+        let mut instances = view.services.iter().flat_map(|it| &it.instances);
+        let has_unhealthy = instances.any(|it| it.state == InstanceHealth::Unhealthy);
         // This query calls every node. An instance may run Settings that the server does not have.
-        if lists_instances || has_settings(&view.services) {
+        if lists_instances || has_unhealthy || has_settings(&view.services) {
             view = query().with("settings", Some(true)).send(session).await?;
         }
         let report = ServicesReport {
@@ -92,6 +94,15 @@ impl StyledReport for ServicesReport {
         if self.lists_instances && probes.any(|it| it.report.failure.is_some()) {
             writeln!(out)?;
             probe_table(&services[0]).write(out)?;
+        }
+        let listed = services.iter().filter(|_| !self.lists_instances);
+        for probe in listed
+            .flat_map(|it| &it.probes)
+            .filter(|it| !it.report.is_healthy)
+        {
+            if let Some(failure) = probe.failure() {
+                writeln!(out, "{}: {failure}", short_name(&probe.report.service))?;
+            }
         }
         let keys = services.first().and_then(|it| it.keys.as_ref());
         if let Some(keys) = keys.filter(|it| self.lists_instances && !it.instances.is_empty()) {

@@ -6,6 +6,7 @@ mod check;
 mod clients;
 mod config;
 mod documents;
+mod down_endpoints;
 mod error_rate;
 mod facts;
 mod instances;
@@ -101,3 +102,5 @@ mod port_tests;
 mod problem_tests;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod voter_tests;

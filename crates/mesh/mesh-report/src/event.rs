@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::cause::{Cause, CauseRow};
 use crate::view::{EventRow, Severity};
 
 /// Equal events from different nodes are one event if they are this close. It covers the delays of
@@ -88,6 +89,10 @@ pub struct Event {
     /// The namespace of its deploy, endpoint or certificate, which 0.5 does not report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
+    /// Why its endpoint failed. It is not in the message, because nodes may see different causes, and
+    /// those that do not probe the endpoint see none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Cause>,
 }
 
 impl Event {
@@ -119,6 +124,12 @@ impl Event {
     pub fn in_namespace(self, namespace: Option<&str>) -> Self {
         let namespace = namespace.map(str::to_owned);
         Self { namespace, ..self }
+    }
+
+    /// Sets the cause.
+    #[must_use]
+    pub fn with_cause(self, cause: Option<Cause>) -> Self {
+        Self { cause, ..self }
     }
 
     /// Sets [`Event::is_unique`].
@@ -169,6 +180,8 @@ pub struct Observation<'a> {
 pub fn timeline(mut observations: Vec<Observation<'_>>) -> Vec<EventRow> {
     observations.sort_by_key(|it| (it.event.content(), it.event.time_ms, it.node));
     let mut rows: Vec<EventRow> = Vec::new();
+    // Each with the index of its row and its node.
+    let mut causes: Vec<(usize, (&str, Cause))> = Vec::new();
     for equal in observations.chunk_by(|a, b| a.event.content() == b.event.content()) {
         let first = rows.len();
         for Observation { node, event } in equal {
@@ -180,7 +193,7 @@ pub fn timeline(mut observations: Vec<Observation<'_>>) -> Vec<EventRow> {
                 let is_other = node.is_some_and(|node| row.nodes.iter().all(|it| it != node));
                 event.is_unique || (is_other && event.time_ms - row.time_ms <= MERGE_WINDOW_MS)
             };
-            let node = node.map(str::to_owned);
+            let (seen, node) = (node.zip(event.cause), node.map(str::to_owned));
             match rows[first..].last_mut().filter(is_same) {
                 Some(row) => row.nodes.extend(node),
                 None => rows.push(EventRow {
@@ -188,7 +201,12 @@ pub fn timeline(mut observations: Vec<Observation<'_>>) -> Vec<EventRow> {
                     ..event.row()
                 }),
             }
+            causes.extend(seen.map(|it| (rows.len() - 1, it)));
         }
+    }
+    for of_row in causes.chunk_by(|a, b| a.0 == b.0) {
+        let (row, seen) = (&mut rows[of_row[0].0], of_row.iter().map(|(_, seen)| *seen));
+        row.message = CauseRow::explain(&row.message, &CauseRow::group(seen));
     }
     for row in &mut rows {
         row.nodes.sort_unstable();
@@ -256,6 +274,19 @@ mod tests {
         let rows = timeline(observations.collect());
         let rows = rows.iter().map(|it| (it.severity, it.nodes.len()));
         assert!(rows.eq([(Error, 1), (Info, 2), (Error, 2)]));
+    }
+
+    #[test]
+    fn one_row_has_the_cause_that_each_node_saw() {
+        let causes = [None, Some(Cause::ConnectionRefused), Some(Cause::NoRoute)];
+        let events = causes.map(|it| Event::new(EventKind::Endpoint, "a", "fails").with_cause(it));
+        let nodes = ["n1", "n2", "n3"].map(Some).into_iter();
+        let observations = nodes
+            .zip(&events)
+            .map(|(node, event)| Observation { node, event });
+        let rows = timeline(observations.collect());
+        let expected = "fails: connection refused (from n2), no route to host (from n3)";
+        assert_eq!((rows.len(), &*rows[0].message), (1, expected));
     }
 
     #[test]

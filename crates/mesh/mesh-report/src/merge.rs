@@ -7,7 +7,7 @@ mod rates;
 mod xds;
 
 pub use certificates::certificates;
-pub(crate) use endpoints::ERRORS_MIN;
+pub(crate) use endpoints::{ERRORS_MIN, SeenCauses};
 pub use endpoints::{EndpointAttempts, endpoints};
 pub use errors::errors;
 pub use rates::{rates, samples};

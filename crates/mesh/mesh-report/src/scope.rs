@@ -133,6 +133,8 @@ impl Scope {
             duration_micros: failure.duration_micros,
             flow: self.flow_key(flow),
             endpoint: failure.endpoint.clone().filter(|_| is_own_cluster),
+            instance: failure.instance.clone().filter(|_| is_own_cluster),
+            cause: failure.cause.filter(|_| is_own_cluster),
             client: failure.client.clone(),
             caller: failure.caller.clone(),
             protocol: failure.protocol.clone(),
@@ -182,6 +184,7 @@ impl Scope {
             severity: event.severity,
             is_unique: event.is_unique,
             code: event.code.clone(),
+            cause: event.cause,
             ..Event::new(event.kind, &event.subject, message)
         })
     }
@@ -214,18 +217,21 @@ impl Scope {
                 // It ends with the endpoint's address.
                 last_error: error
                     .map(|it| if is_own_cluster { it } else { FOREIGN_CLUSTER }.into()),
+                cause: flow.cause.filter(|_| is_own_cluster),
                 flags: flow.flags.clone(),
                 ..FlowErrors::default()
             }
         };
         let flows = (symptoms.flows.iter()).filter(|it| self.owns_resource(&it.entry));
         let clusters = (symptoms.clusters.iter()).filter(|(name, _)| self.owns(name));
+        let down = (symptoms.down_endpoints.iter()).filter(|(name, _)| self.owns(name));
         let unusable = symptoms.unusable_certificates.iter();
         let unusable = unusable.filter(|(resource, _)| self.owns_resource(resource));
         let filters = (symptoms.failed_filters.iter()).filter(|it| self.owns_resource(it));
         Symptoms {
             flows: flows.map(flow).collect(),
             clusters: BTreeMap::from_iter(clusters.map(|(name, it)| (name.clone(), *it))),
+            down_endpoints: BTreeMap::from_iter(down.map(|(name, it)| (name.clone(), it.clone()))),
             unusable_certificates: unusable.cloned().collect(),
             failed_filters: filters.cloned().collect(),
             ..Symptoms::default()

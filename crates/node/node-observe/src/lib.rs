@@ -4,6 +4,7 @@
 
 pub mod checkup;
 pub mod events;
+pub mod instance_causes;
 pub mod rollouts;
 pub mod status;
 pub mod three_voters;

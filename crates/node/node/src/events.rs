@@ -7,6 +7,7 @@ use mesh_report::event::{Event, EventKind};
 use node_mesh::backup::BackupStats;
 use node_observe::checkup::{AddressBook, CheckupPart};
 use node_observe::events::{certificates, config, endpoints};
+use node_observe::instance_causes::InstanceCauses;
 use node_observe::rollouts::checks::ChecksPart;
 use node_observe::status::events::STARTED;
 use node_observe::three_voters;
@@ -26,9 +27,11 @@ pub(crate) fn start(
     log().record(Event::new(EventKind::Node, &options.name, STARTED));
     let failures = config::record(data_plane.active.subscribe(), log());
     tasks.spawn("config events", failures);
-    let host = &data_plane.services;
-    let verdicts =
-        endpoints::record_health(health, host.catalog.clone(), host.instances.clone(), log());
+    let causes = InstanceCauses {
+        catalog: data_plane.services.catalog.clone(),
+        instances: data_plane.services.instances.clone(),
+    };
+    let verdicts = endpoints::record_health(health, causes.clone(), log());
     tasks.spawn("health events", verdicts);
     let ejections = endpoints::record_ejections(data_plane.proxy.clone(), log());
     tasks.spawn("ejection events", ejections);
@@ -46,6 +49,7 @@ pub(crate) fn start(
     tasks.spawn("voter marker", marker);
     let reports = node.reporters.local();
     reports.add_part(Arc::new(log()));
+    reports.add_part(Arc::new(causes));
     reports.add_part(Arc::new(VitalsPart {
         workers: data_plane.proxy.liveness(),
         active: data_plane.active.subscribe(),

@@ -7,6 +7,7 @@
 
 mod absence;
 mod attempts;
+pub(crate) mod causes;
 mod connect_backoff;
 mod contact;
 mod dialer;
@@ -24,6 +25,7 @@ mod upstream;
 mod used_services;
 
 pub(crate) use absence::Undelivered;
+pub(crate) use attempts::Trouble;
 pub(crate) use contact::{Contact, SILENCE_TIMEOUT};
 pub(crate) use dialer::Dialer;
 pub use dialer::claims::{AddressClaim, PortOwner};
@@ -45,6 +47,7 @@ pub use reachability::Reachability;
 pub use shared::ClusterCapacity;
 pub(crate) use shared::{ClusterShared, Permit};
 pub(crate) use upstream::Upstream;
+pub(crate) use upstream::abandon::abandon_when;
 pub(crate) use upstream::connect::{Reuse, connect, server_name};
 pub(crate) use upstream::connect_error::{ConnectDeadline, ConnectError};
 pub(crate) use upstream::http2::{Negotiated, acquire_stream};

@@ -222,7 +222,7 @@ impl HealthChecker {
         self.tasks.spawn(async move {
             let _permit = shared.permits.acquire().await;
             let result = check::check(endpoint.address, &probe, &dialer, &shared.connectors).await;
-            if matches!(result, Err(HealthCheckError::TimedOut)) {
+            if result.is_err_and(|error| error.is_timeout()) {
                 dialer.probe_timeouts().add(endpoint);
             }
         });
@@ -424,15 +424,19 @@ impl CheckTask {
         let result = attempt.await;
         drop(permit);
         let is_of_traffic_port = self.probe.port.is_none() && self.probe.socket.is_none();
-        if is_of_traffic_port && matches!(result, Err(HealthCheckError::TimedOut)) {
+        let is_timeout = result.as_ref().is_err_and(HealthCheckError::is_timeout);
+        if is_of_traffic_port && is_timeout {
             self.dialer.suspect(address);
         }
-        if matches!(result, Err(HealthCheckError::TimedOut)) {
+        if is_timeout {
             self.dialer.probe_timeouts().add(self.endpoint.clone());
         }
+        // Before the verdict is published, so that its event has the cause.
+        let cause = result.as_ref().err().map(HealthCheckError::cause);
         if let Some(last) = &self.last {
-            let result = result.as_ref().copied().map_err(ToString::to_string);
-            last.set(address, &self.probe, result);
+            last.set(address, &self.probe, cause);
+        } else if let Some(cause) = cause {
+            self.dialer.probe_causes().insert(&self.endpoint, cause);
         }
         let (observation, outcome) = match result {
             Ok(()) => (Observation::Success, OutcomeLabel::Success),
@@ -462,7 +466,16 @@ impl CheckTask {
             }
             self.shared.publish(self, verdict);
         }
+        if cause.is_none() && threshold.verdict() == Some(Verdict::Healthy) {
+            self.dialer.probe_causes().remove(&self.endpoint);
+        }
         observation
+    }
+}
+
+impl Drop for CheckTask {
+    fn drop(&mut self) {
+        self.dialer.probe_causes().remove(&self.endpoint);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::check::Check;
 use super::facts::Facts;
+use crate::cause::Cause;
 use crate::problem::Code;
 use crate::view::{InstanceHealth, Outcome, ProbeRow, ServiceInstances};
 
@@ -13,10 +14,13 @@ pub(super) fn check(facts: &Facts) -> Check {
             .strip_prefix("default/")
             .unwrap_or(&service.name);
         let mut message = format!("no instance of {name} is healthy");
-        if let Some(failure) = service.probes.iter().find_map(ProbeRow::failure) {
+        let failed = service.probes.iter().find(|it| it.report.failure.is_some());
+        if let Some(failure) = failed.and_then(ProbeRow::failure) {
             message += &format!(": {failure}");
         }
-        let remedy = format!("check the application and its probe; see `skein services {name}`");
+        let cause = failed.and_then(|it| it.report.cause);
+        let remedy = cause.map_or("check the application and its probe", Cause::remedy);
+        let remedy = format!("{remedy}; see `skein services {name}`");
         // Unlike other failures of applications, because scripts for 0.4 rely on the exit code.
         let found = check.add(
             Code::NoHealthyEndpoint,

@@ -138,6 +138,42 @@ fn an_empty_cluster_is_a_problem_only_with_traffic() {
 }
 
 #[test]
+fn a_down_endpoint_is_explained_by_its_probers_and_not_by_an_earlier_error() {
+    use crate::cause::Cause;
+    use crate::report::EndpointState;
+
+    let mut facts = with_flows(&[FlowErrors {
+        last_error: Some("connection reset (10.0.0.1:80)".to_owned()),
+        cause: Some(Cause::ConnectionReset),
+        ..flow("api", &[(16, 16)])
+    }]);
+    let explained = |facts: &Facts| {
+        let problem = examine(facts).problems.remove(0);
+        (problem.message, problem.remedy)
+    };
+    let (message, remedy) = explained(&facts);
+    assert!(
+        message.ends_with(": connection reset (10.0.0.1:80)"),
+        "{message}"
+    );
+    assert_eq!(remedy, Cause::ConnectionReset.remedy());
+
+    let endpoint = EndpointState {
+        address: "10.0.0.1:80".to_owned(),
+        probe_cause: Some(Cause::ConnectionRefused),
+        ..EndpointState::default()
+    };
+    let of_n2 = facts.nodes[1].symptoms.get_or_insert_default();
+    (of_n2.down_endpoints).insert("default/api".to_owned(), vec![endpoint]);
+    let (message, remedy) = explained(&facts);
+    assert_eq!(
+        message,
+        "Cluster/api: every request fails: 10.0.0.1:80: connection refused (from n2)"
+    );
+    assert_eq!(remedy, Cause::ConnectionRefused.remedy());
+}
+
+#[test]
 fn only_a_change_of_the_subject_just_before_is_named() {
     let named = |resource: &str, time_ms| {
         let mut facts = with_flows(&[flow("api", &[(10, 10)])]);
@@ -221,6 +257,7 @@ fn five_crashes_are_a_problem_even_while_the_node_is_down_again() {
         let mut facts = healthy();
         facts.nodes[1].crashes = Some(Crashes {
             count,
+            uptime_secs: 60,
             resident_bytes: Some(900 << 20),
             memory_bytes: Some(1 << 30),
             ..Crashes::default()
@@ -236,7 +273,10 @@ fn five_crashes_are_a_problem_even_while_the_node_is_down_again() {
     );
     assert_eq!(worst_outcome(&facts), Some(Outcome::Warning));
     facts.nodes[1].is_down = true;
-    assert_eq!(listed(&facts), ["node-down n2", "node-crashing n2"]);
+    assert_eq!(
+        listed(&facts),
+        ["quorum-at-risk store", "node-down n2", "node-crashing n2"]
+    );
 }
 
 #[test]
@@ -271,7 +311,7 @@ fn a_stop_relies_on_a_crashing_voter_only_once_it_has_outlived_its_intervals() {
 fn a_server_that_cannot_follow_raises_no_quorum_only_if_no_other_server_has_one() {
     let with_quorum_on = |index: usize, role| {
         let mut facts = healthy();
-        (facts.has_quorum, facts.failure_tolerance) = (false, 0);
+        facts.has_quorum = false;
         facts.nodes[index].role = role;
         facts.nodes[index].probe.as_mut().unwrap().vitals.has_quorum = true;
         assert_eq!(worst_outcome(&facts), Some(Outcome::Failure));
@@ -286,7 +326,7 @@ fn a_server_that_cannot_follow_raises_no_quorum_only_if_no_other_server_has_one(
 fn two_voters_are_an_error_only_after_three_and_the_doctor_only_warns() {
     let mut facts = healthy();
     facts.nodes.pop();
-    (facts.voters, facts.failure_tolerance) = (2, 0);
+    facts.voters = 2;
     assert_eq!(listed(&facts), [""; 0]);
     let probe = facts.nodes[1].probe.as_mut().unwrap();
     probe.vitals.had_three_voters = true;

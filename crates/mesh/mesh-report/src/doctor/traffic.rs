@@ -4,11 +4,13 @@
 //! are charged to a cluster that is down, and otherwise to the virtual host or listener. An open
 //! problem keeps its code while the errors last, because a new code would restart its alert's timer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::check::{Check, name_nodes};
+use super::down_endpoints::DownEndpoints;
 use super::error_rate::Series;
 use super::facts::Facts;
+use crate::cause::Cause;
 use crate::merge::ERRORS_MIN;
 use crate::problem::{Code, resource_subject};
 use crate::report::{FlowErrors, Symptoms};
@@ -25,8 +27,28 @@ struct Seen {
     /// `Kind/name` or `Kind/namespace/name`, as the node names it.
     resource: String,
     cause: String,
+    /// The latest error of its traffic.
+    last_error: Option<String>,
     remedy: &'static str,
     related: Vec<String>,
+    /// The clusters whose endpoints are to blame.
+    clusters: BTreeSet<String>,
+}
+
+impl Seen {
+    /// Completes the cause and the remedy with what any node knows about the endpoints, or else
+    /// with the latest error.
+    fn explain(&mut self, facts: &Facts) {
+        let down = DownEndpoints::of(&self.clusters, facts);
+        let details = match down.cause() {
+            Some(cause) => {
+                self.remedy = cause.remedy();
+                down.describe()
+            }
+            None => self.last_error.take().or_else(|| down.describe()),
+        };
+        self.cause.extend(details.map(|it| format!(": {it}")));
+    }
 }
 
 /// A Cluster or Service that its owner has withdrawn from a namespace.
@@ -52,6 +74,8 @@ impl<'a> Withdrawal<'a> {
             code: Code::NoHealthyEndpoint,
             resource: format!("Cluster/{cluster}"),
             cause: format!("`{owner}` no longer shares the {kind} `{name}` with this namespace"),
+            last_error: None,
+            clusters: BTreeSet::new(),
             remedy: "ask its owner to add this namespace to `edge_namespaces`, or remove the routes to it",
             related: vec![format!("{kind}/{owner}/{name}")],
         })
@@ -62,9 +86,11 @@ pub(super) fn check(facts: &Facts) -> Check {
     let mut check = Check::new("traffic");
     let mut all: BTreeMap<(Code, String), (Seen, Vec<String>)> = BTreeMap::new();
     for (node, symptoms) in facts.symptoms() {
-        for seen in judge(symptoms, facts) {
+        for mut seen in judge(symptoms, facts) {
             let key = (seen.code, resource_subject(&seen.resource));
-            let nodes = &mut all.entry(key).or_insert((seen, Vec::new())).1;
+            let clusters = std::mem::take(&mut seen.clusters);
+            let (first, nodes) = all.entry(key).or_insert((seen, Vec::new()));
+            first.clusters.extend(clusters);
             nodes.push(node.name.clone());
         }
     }
@@ -73,7 +99,8 @@ pub(super) fn check(facts: &Facts) -> Check {
     for subject in Vec::from_iter(down.map(|it| it.1.clone())) {
         all.remove(&(Code::EndpointsDown, subject));
     }
-    for ((code, subject), (seen, mut nodes)) in all {
+    for ((code, subject), (mut seen, mut nodes)) in all {
+        seen.explain(facts);
         nodes.dedup();
         let mut message = format!("{subject}: {}", seen.cause);
         if nodes.len() < examined {
@@ -89,7 +116,7 @@ pub(super) fn check(facts: &Facts) -> Check {
         for (name, error) in &node.dns_errors {
             let (message, remedy) = (
                 format!("{name} does not resolve: {error}"),
-                "check the name, and the node's resolver",
+                Cause::NameNotResolved.remedy(),
             );
             // Without its port.
             check
@@ -157,10 +184,12 @@ fn judge(symptoms: &Symptoms, facts: &Facts) -> Vec<Seen> {
             remedy: if has_flag(latest, "LD") {
                 LOOP_REMEDY
             } else {
-                remedy(code)
+                remedy(code, latest)
             },
             resource: entry.to_owned(),
-            cause: explained(cause, latest),
+            cause,
+            last_error: latest.and_then(|it| it.last_error.clone()),
+            clusters: BTreeSet::new(),
             related: Vec::from_iter(cluster),
         });
     }
@@ -226,11 +255,15 @@ fn judge_cluster(
         }
         _ => return None,
     };
+    // The errors may be those of the endpoints that are up.
+    let latest = latest.filter(|_| code != Code::EndpointsDown);
     Some(Seen {
         code,
-        remedy: remedy(code),
+        remedy: remedy(code, latest),
         resource,
-        cause: explained(cause, latest.filter(|_| code != Code::EndpointsDown)),
+        cause,
+        last_error: latest.and_then(|it| it.last_error.clone()),
+        clusters: BTreeSet::from_iter((code != Code::ClusterOverflow).then(|| cluster.to_owned())),
         related: Vec::from_iter(flows.iter().map(|it| it.entry.clone())),
     })
 }
@@ -248,22 +281,13 @@ fn has_flag(flow: Option<&FlowErrors>, flag: &str) -> bool {
     flow.is_some_and(|it| it.flags.iter().any(|it| it == flag))
 }
 
-fn explained(mut cause: String, flow: Option<&FlowErrors>) -> String {
-    cause.extend(
-        flow.and_then(|it| it.last_error.as_ref())
-            .map(|it| format!(": {it}")),
-    );
-    cause
-}
-
-fn remedy(code: Code) -> &'static str {
-    match code {
-        Code::ClusterOverflow => "find out why the upstream is slow, or raise the cluster's limits",
-        Code::FiltersFailing => "check the filter, and the server that it calls",
-        Code::RequestsFailing => "look up the failed requests, and check the application",
-        _ => {
-            "check that the application runs, and the address, TLS settings and probe of its endpoints"
-        }
+fn remedy(code: Code, latest: Option<&FlowErrors>) -> &'static str {
+    match (code, latest.and_then(|it| it.cause)) {
+        (Code::ClusterOverflow, _) => Cause::CircuitBreaker.remedy(),
+        (Code::FiltersFailing, _) => "check the filter, and the server that it calls",
+        (_, Some(cause)) => cause.remedy(),
+        (Code::RequestsFailing, None) => "look up the failed requests, and check the application",
+        (_, None) => "list its endpoints, and start or add those that are missing",
     }
 }
 

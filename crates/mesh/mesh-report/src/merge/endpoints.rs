@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use model::NodeName;
 
 use super::rates::rates;
+use crate::cause::{Cause, CauseRow};
 use crate::report::{self, Counters, Report};
 use crate::view::{Ejection, EndpointCounts, EndpointRow, EndpointState, ProbeVerdict, Traffic};
 
@@ -15,32 +16,67 @@ pub(crate) const ERRORS_MIN: u64 = 3;
 /// of the nodes' recent traffic.
 pub fn endpoints(reports: &BTreeMap<NodeName, Report>, traffic: &Counters) -> Vec<EndpointRow> {
     let mut rows: BTreeMap<(&str, &str), EndpointRow> = BTreeMap::new();
-    let mut avoided = HashSet::new();
+    let mut causes: HashMap<(&str, &str), SeenCauses<'_>> = HashMap::new();
+    let (mut avoided, mut down) = (HashSet::new(), HashSet::new());
     for (node, report) in reports {
         for (cluster, endpoints) in &report.endpoints {
             for endpoint in endpoints {
                 let key = (cluster.as_str(), endpoint.address.as_str());
                 add(rows.entry(key).or_default(), node, endpoint);
                 avoided.extend(endpoint.is_backing_off.then_some(key));
+                down.extend(endpoint.is_down().then_some(key));
+                if endpoint.probe_cause.or(endpoint.attempt_cause).is_some() {
+                    causes.entry(key).or_default().add(node.as_str(), endpoint);
+                }
             }
         }
     }
     let attempts = EndpointAttempts::new(traffic);
-    let finish = |((cluster, address), row): ((&str, &str), EndpointRow)| EndpointRow {
-        cluster: cluster.to_owned(),
-        address: address.to_owned(),
-        state: match state(&row) {
-            EndpointState::Unknown
-                if attempts.all_fail((cluster, address), avoided.contains(&(cluster, address))) =>
-            {
+    let finish = |(key @ (cluster, address), row): ((&str, &str), EndpointRow)| {
+        let state = match state(&row) {
+            EndpointState::Unknown if attempts.all_fail(key, avoided.contains(&key)) => {
                 EndpointState::Unhealthy
             }
             state => state,
-        },
-        traffic: attempts.at(cluster, address),
-        ..row
+        };
+        // The occasional error of a working endpoint is not listed.
+        let is_failing = down.contains(&key) || attempts.all_fail(key, false);
+        let causes = causes.get(&key).filter(|_| is_failing);
+        EndpointRow {
+            cluster: cluster.to_owned(),
+            address: address.to_owned(),
+            state,
+            causes: causes.map(SeenCauses::rows).unwrap_or_default(),
+            traffic: attempts.at(cluster, address),
+            ..row
+        }
     };
     rows.into_iter().map(finish).collect()
+}
+
+/// The causes that the nodes report for one endpoint, each with its node.
+#[derive(Debug, Default)]
+pub(crate) struct SeenCauses<'a> {
+    probes: Vec<(&'a str, Cause)>,
+    attempts: Vec<(&'a str, Cause)>,
+}
+
+impl<'a> SeenCauses<'a> {
+    pub(crate) fn add(&mut self, node: &'a str, endpoint: &report::EndpointState) {
+        (self.probes).extend(endpoint.probe_cause.map(|it| (node, it)));
+        (self.attempts).extend(endpoint.attempt_cause.map(|it| (node, it)));
+    }
+
+    /// Probes take precedence: they continue once the endpoint gets no traffic, so theirs is the
+    /// current cause.
+    pub(crate) fn rows(&self) -> Vec<CauseRow> {
+        let seen = if self.probes.is_empty() {
+            &self.attempts
+        } else {
+            &self.probes
+        };
+        CauseRow::group(seen.iter().copied())
+    }
 }
 
 /// Adds one node's view. Until all are added, `row.state` is the worst health that any node uses.
@@ -177,6 +213,28 @@ mod tests {
         assert!(probes.eq([("n0", true), ("n1", false), ("n2", true)]));
         let row = merged(&[prober(Unhealthy), prober(Unhealthy), prober(Healthy)]);
         assert_eq!(row.state, EndpointState::Unhealthy);
+    }
+
+    #[test]
+    fn a_failing_endpoint_has_the_causes_of_its_probes_or_else_of_its_attempts() {
+        let summary = |states: &[_]| CauseRow::summary(&merged(states).causes);
+        let probed = |cause| report::EndpointState {
+            probe_cause: Some(cause),
+            ..prober(Unhealthy)
+        };
+        let used = |is_failing| report::EndpointState {
+            attempt_cause: Some(Cause::ConnectionReset),
+            is_failing,
+            ..report::EndpointState::default()
+        };
+        let [unready, silent] = [Cause::Status(503), Cause::ConnectTimeout].map(probed);
+        assert_eq!(
+            summary(&[silent, unready.clone(), unready, used(true)]),
+            "status 503 (from n1, n2), connect timeout (from n0)"
+        );
+        assert_eq!(summary(&[used(true)]), "connection reset (from n0)");
+        assert_eq!(summary(&[used(false), prober(Healthy)]), "");
+        assert_eq!(summary(&[prober(Unhealthy)]), "", "a prober of 0.6");
     }
 
     #[test]

@@ -1,7 +1,10 @@
 //! Merges the failed requests of several nodes.
+//!
+//! A call to a Service has two hops, and the nodes of its caller and its instance each record its
+//! failure. It becomes one row: the caller's, with the reason that the instance's node has.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use model::NodeName;
@@ -9,18 +12,91 @@ use model::NodeName;
 use crate::report::{Failure, Report};
 use crate::view::ErrorRow;
 
-/// The failures of all reports, newest first.
-pub fn errors(reports: &BTreeMap<NodeName, Report>) -> Vec<ErrorRow> {
-    let mut rows = Vec::new();
+/// How long after the first hop's end, or before its start, its second hop may seem to have ended.
+/// It covers the offset between two nodes' clocks.
+const HOP_MARGIN_MS: u64 = 5_000;
+
+/// The failures of these nodes, newest first.
+pub fn errors<'a>(reports: impl IntoIterator<Item = (&'a NodeName, &'a Report)>) -> Vec<ErrorRow> {
+    let mut first_hops: HashMap<&str, Vec<ErrorRow>> = HashMap::new();
+    let (mut second_hops, mut rows) = (Vec::new(), Vec::new());
     for (node, report) in reports {
-        rows.extend(report.failures.iter().map(|failure| row(node, failure)));
+        for failure in &report.failures {
+            let (cluster, row) = (failure.flow.cluster.as_deref(), row(node, failure));
+            if failure.is_second_hop() {
+                second_hops.push((failure, row));
+            } else if cluster.is_some_and(|it| it.contains("/service:")) {
+                let calls = first_hops.entry(call_id(failure)).or_default();
+                calls.push(row);
+            } else {
+                rows.push(row);
+            }
+        }
     }
-    rows.sort_by_key(|row| Reverse(row.time_ms));
+    // Oldest first, so that the last attempt decides.
+    second_hops.sort_by_key(|(failure, _)| failure.time_ms);
+    for (second, row) in second_hops {
+        let calls = first_hops.get_mut(call_id(second)).into_iter().flatten();
+        let calls = calls.filter(|first| is_same_call(first, &row));
+        match calls.min_by_key(|first| first.time_ms.abs_diff(second.time_ms)) {
+            Some(first) => join(first, row),
+            None => rows.push(row),
+        }
+    }
+    rows.extend(first_hops.into_values().flatten());
+    rows.sort_by_cached_key(|it| (Reverse(it.time_ms), it.node.clone(), it.request_id.clone()));
     rows
+}
+
+/// What both hops of a call have in common. A TCP connection has no id on its caller's node.
+fn call_id(failure: &Failure) -> &str {
+    if failure.method == "CONNECT" {
+        return "";
+    }
+    &failure.request_id
+}
+
+/// The id alone does not show it: clients may repeat one, and services pass theirs on.
+fn is_same_call(first: &ErrorRow, second: &ErrorRow) -> bool {
+    let started_ms = first.time_ms.saturating_sub(first.duration_ms as u64);
+    let during =
+        started_ms.saturating_sub(HOP_MARGIN_MS)..=first.time_ms.saturating_add(HOP_MARGIN_MS);
+    let is_same_caller = match (first.caller.as_str(), first.request_id.as_str()) {
+        // The record of a TCP connection names no caller.
+        ("", "") => true,
+        ("", _) => second.caller == "edge",
+        (caller, _) => second.caller == caller,
+    };
+    // A call that the instance's node rejects has no cluster there.
+    let is_same_service = match second.cluster.as_str() {
+        "" => is_last_attempt(first, second),
+        cluster => first.cluster == cluster,
+    };
+    during.contains(&second.time_ms) && is_same_caller && is_same_service
+}
+
+/// Whether the last attempt of `first` went to the node of `second`.
+fn is_last_attempt(first: &ErrorRow, second: &ErrorRow) -> bool {
+    let node = first.endpoint.split_once('/').map(|(node, _)| node);
+    node == Some(second.node.as_str())
+}
+
+/// Only the instance's node knows why it sent no response of the instance. If it sent none at all,
+/// the caller's node has given up, and knows why.
+fn join(first: &mut ErrorRow, second: ErrorRow) {
+    if is_last_attempt(first, &second) && second.status != 0 && !second.reason.is_empty() {
+        (first.reason, first.cause) = (second.reason, second.cause);
+    }
+    first.caller = second.caller;
 }
 
 fn row(node: &NodeName, failure: &Failure) -> ErrorRow {
     let text = |name: &Option<Arc<str>>| name.as_deref().unwrap_or_default().to_owned();
+    // The instance's node has only its address, which callers know by that node's name.
+    let endpoint = match &failure.endpoint {
+        Some(address) if failure.is_second_hop() => format!("{node}/{address}"),
+        endpoint => endpoint.clone().unwrap_or_default(),
+    };
     ErrorRow {
         node: node.to_string(),
         time_ms: failure.time_ms,
@@ -37,32 +113,118 @@ fn row(node: &NodeName, failure: &Failure) -> ErrorRow {
         is_client_error: failure.is_client_error,
         flags: failure.flags.clone(),
         reason: failure.details.clone(),
+        cause: failure.cause.map(|it| it.to_string()).unwrap_or_default(),
         attempts: failure.attempts,
         duration_ms: failure.duration_micros as f64 / 1e3,
         listener: failure.flow.listener.to_string(),
         virtual_host: text(&failure.flow.host),
         route: text(&failure.flow.route),
-        cluster: text(&failure.flow.cluster),
-        endpoint: failure.endpoint.clone().unwrap_or_default(),
+        cluster: failure.cluster().unwrap_or_default().into_owned(),
+        endpoint,
+        instance: failure.instance.clone().unwrap_or_default(),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
+    use crate::cause::Cause;
+    use crate::report::{FlowKey, SERVICE_PORT};
+
+    fn merged(on_n1: Vec<Failure>, on_n2: Vec<Failure>) -> Vec<ErrorRow> {
+        let report = |(node, failures): (&str, _)| {
+            let report = Report {
+                failures,
+                ..Report::default()
+            };
+            (node.parse::<NodeName>().unwrap(), report)
+        };
+        errors(&BTreeMap::from([("n1", on_n1), ("n2", on_n2)].map(report)))
+    }
+
+    /// The two records of a request from the edge to which `web` on n2 has responded with 500.
+    fn hops(id: &str, time_ms: u64) -> [Failure; 2] {
+        let hop = |listener: &str, cluster: &str, endpoint: &str| Failure {
+            time_ms,
+            flow: FlowKey {
+                listener: listener.into(),
+                cluster: Some(cluster.into()),
+                ..FlowKey::default()
+            },
+            endpoint: Some(endpoint.to_owned()),
+            request_id: id.to_owned(),
+            status: 500,
+            ..Failure::default()
+        };
+        let mut first = hop("http", "default/service:web", "n2/127.0.0.1:80");
+        let mut second = hop(SERVICE_PORT, "default/local:web", "127.0.0.1:80");
+        (first.instance, second.caller) = (Some("blue".to_owned()), Some("edge".to_owned()));
+        [first, second]
+    }
 
     #[test]
     fn the_failures_of_all_nodes_are_in_one_order() {
-        let report = |times: [u64; 2]| Report {
-            failures: Vec::from(times.map(|time_ms| Failure {
-                time_ms,
-                ..Failure::default()
-            })),
-            ..Report::default()
+        let at = |time_ms| Failure {
+            time_ms,
+            ..Failure::default()
         };
-        let reports = [("n1", report([30, 10])), ("n2", report([40, 20]))];
-        let rows = errors(&reports.map(|(node, it)| (node.parse().unwrap(), it)).into());
+        let rows = merged(vec![at(30), at(10)], vec![at(40), at(20)]);
         let order = rows.iter().map(|row| (row.node.as_str(), row.time_ms));
         assert!(order.eq([("n2", 40), ("n1", 30), ("n2", 20), ("n1", 10)]));
+    }
+
+    #[test]
+    fn a_call_is_one_row_with_the_reason_of_the_instances_node() {
+        let [first, mut second] = hops("a", 100_000);
+        (second.details, second.cause) = ("no".to_owned(), Some(Cause::ConnectionRefused));
+        let [row] = &merged(vec![first.clone()], vec![second.clone(), second.clone()])[..] else {
+            panic!("not one row");
+        };
+        let shown = [&row.node, &row.instance, &row.reason, &row.cause];
+        assert_eq!(shown, ["n1", "blue", "no", "connection refused"]);
+
+        // The instance's node sees only that the caller's has timed out.
+        second.status = 0;
+        assert_eq!(merged(vec![first], vec![second])[0].reason, "");
+    }
+
+    #[test]
+    fn a_second_hop_without_a_first_is_listed_under_its_service() {
+        let [_, second] = hops("a", 100_000);
+        let row = &merged(Vec::new(), vec![second])[0];
+        let shown = [&row.cluster, &row.endpoint];
+        assert_eq!(shown, ["default/service:web", "n2/127.0.0.1:80"]);
+    }
+
+    #[test]
+    fn other_calls_with_the_same_id_keep_their_rows() {
+        let changes: [fn(&mut Failure); 4] = [
+            |it| it.time_ms += 60_000,
+            |it| it.caller = Some("cart".to_owned()),
+            |it| it.flow.cluster = Some("default/local:db".into()),
+            |it| it.request_id.push('b'),
+        ];
+        for change in changes {
+            let [first, mut second] = hops("a", 100_000);
+            change(&mut second);
+            assert_eq!(merged(vec![first], vec![second]).len(), 2);
+        }
+        let [[a, b], [c, d]] = [100_000, 100_010].map(|time_ms| hops("a", time_ms));
+        assert_eq!(merged(vec![a, c], vec![b, d]).len(), 2);
+    }
+
+    #[test]
+    fn a_denied_tcp_connection_is_one_row_with_its_caller() {
+        let [mut first, mut second] = hops("a", 100_000);
+        first.request_id.clear();
+        (second.method, second.details) = ("CONNECT".to_owned(), "denied".to_owned());
+        (second.flow.cluster, second.caller) = (None, Some("cart".to_owned()));
+        let mut other = second.clone();
+        (other.time_ms, other.caller) = (100_001, Some("batch".to_owned()));
+        let rows = merged(vec![first], vec![other, second]);
+        let shown = rows.iter().map(|it| (&*it.node, &*it.caller, &*it.reason));
+        assert!(shown.eq([("n2", "batch", "denied"), ("n1", "cart", "denied")]));
     }
 }

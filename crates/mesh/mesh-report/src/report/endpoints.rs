@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::traffic::is_default;
+use crate::cause::Cause;
 
 /// How many endpoints of a cluster a node can use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +39,26 @@ pub struct EndpointState {
     /// This node avoids the endpoint because connecting to it failed.
     #[serde(skip_serializing_if = "is_default")]
     pub is_backing_off: bool,
+    /// This node has recently failed to connect to it, or finds that it hangs. 0.6 reports neither
+    /// this nor the causes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_failing: bool,
+    /// Why this node finds it unhealthy, other than by its traffic.
+    #[serde(skip_serializing_if = "is_default")]
+    pub probe_cause: Option<Cause>,
+    /// Why this node's latest failed attempt at it failed, if that was recent or it is down.
+    #[serde(skip_serializing_if = "is_default")]
+    pub attempt_cause: Option<Cause>,
+}
+
+impl EndpointState {
+    /// Whether the node does not use the endpoint, or fails to.
+    pub fn is_down(&self) -> bool {
+        self.health == Health::Unhealthy
+            || self.ejection.is_some()
+            || self.is_backing_off
+            || self.is_failing
+    }
 }
 
 /// The result of an endpoint's health checks.

@@ -1,10 +1,12 @@
 //! A failed request or connection, and the query that selects some.
 
+use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::counters::FlowKey;
+use super::counters::{FlowKey, SERVICE_PORT};
+use crate::cause::Cause;
 use crate::search::Search;
 
 /// A failed request, connection or handshake. It holds no query string, credentials or body.
@@ -19,6 +21,12 @@ pub struct Failure {
     pub flow: FlowKey,
     /// The endpoint that responded or was tried last.
     pub endpoint: Option<String>,
+    /// The name of that endpoint, if it is an instance of a Service and this is the caller's node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub instance: Option<String>,
+    /// Why the last attempt got no response, which 0.6 does not report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Cause>,
     /// The client's IP address, after skipping trusted proxies.
     pub client: String,
     /// The calling service, or `edge`, if this was a call to a service.
@@ -30,7 +38,7 @@ pub struct Failure {
     pub request_id: String,
     /// The request's method.
     pub method: String,
-    /// The request's host, or the server name of a passthrough connection.
+    /// The request's host, or the server name of a passthrough connection or a failed handshake.
     pub authority: String,
     /// The request's path, without its query.
     pub path: String,
@@ -70,7 +78,7 @@ pub struct FailureQuery {
     pub search: Search,
     /// Whether to include client errors.
     pub client_errors: bool,
-    /// The maximum number; the newest are kept.
+    /// The maximum number, and that of second hops besides; the newest are kept.
     pub limit: usize,
 }
 
@@ -94,10 +102,10 @@ impl FailureQuery {
         let has_id = |id: &String| {
             failure.request_id.starts_with(id) || failure.trace_id.as_ref() == Some(id)
         };
-        let FlowKey { cluster, host, .. } = &failure.flow;
+        let host = &failure.flow.host;
         (self.client_errors || !failure.is_client_error)
             && self.request_id.as_ref().is_none_or(has_id)
-            && (self.cluster.is_none() || self.cluster.as_deref() == cluster.as_deref())
+            && (self.cluster.is_none() || self.cluster.as_deref() == failure.cluster().as_deref())
             && (self.host.is_none() || self.host.as_deref() == host.as_deref())
             && (self.statuses.as_ref()).is_none_or(|it| it.contains(&failure.status))
             && (self.search.is_empty() || failure.contains(&self.search))
@@ -105,6 +113,21 @@ impl FailureQuery {
 }
 
 impl Failure {
+    /// Whether the node of an instance recorded it, for a call that another hop had forwarded.
+    pub fn is_second_hop(&self) -> bool {
+        *self.flow.listener == *SERVICE_PORT
+    }
+
+    /// Its cluster. The second hop of a call is listed under the cluster that its caller used.
+    pub(crate) fn cluster(&self) -> Option<Cow<'_, str>> {
+        let cluster = self.flow.cluster.as_deref()?;
+        Some(if self.is_second_hop() {
+            cluster.replacen("/local:", "/service:", 1).into()
+        } else {
+            cluster.into()
+        })
+    }
+
     /// [`Self::filter_resource`], which is also empty without a virtual host: only the filters of
     /// the listener, to which such a failure belongs, can have run.
     pub(crate) fn known_filter_resource(&self) -> Option<&str> {
@@ -113,6 +136,7 @@ impl Failure {
 
     fn contains(&self, search: &Search) -> bool {
         let (flow, status) = (&self.flow, self.status.to_string());
+        let (cluster, cause) = (self.cluster(), self.cause.map(|it| it.to_string()));
         let own = [
             &self.request_id,
             &self.client,
@@ -125,10 +149,13 @@ impl Failure {
         let mut own = (own.into_iter().chain(&self.flags))
             .chain(&self.caller)
             .chain(&self.endpoint)
+            .chain(&self.instance)
+            .chain(&cause)
             .chain(&self.trace_id);
-        let mut names = flow.host.iter().chain(&flow.route).chain(&flow.cluster);
+        let mut names = flow.host.iter().chain(&flow.route);
         own.any(|text| search.matches(text))
             || names.any(|name| search.matches(name))
+            || cluster.is_some_and(|name| search.matches(&name))
             || search.matches(&flow.listener)
     }
 }

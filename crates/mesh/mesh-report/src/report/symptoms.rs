@@ -7,8 +7,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::counters::{Counters, Flow, FlowKey, SERVICE_PORT};
-use super::endpoints::Availability;
+use super::endpoints::{Availability, EndpointState};
 use super::failure::Failure;
+use crate::cause::Cause;
 use crate::problem::Key;
 
 /// A flow is reported until this long after its last error.
@@ -24,6 +25,9 @@ pub struct Symptoms {
     pub flows: Vec<FlowErrors>,
     /// The clusters (`namespace/name`) that cannot use all their endpoints, or have recent errors.
     pub clusters: BTreeMap<String, Availability>,
+    /// The first few endpoints of those clusters that are down. 0.6 does not report them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub down_endpoints: BTreeMap<String, Vec<EndpointState>>,
     /// The listeners and clusters whose new certificates cannot be loaded, with the errors.
     pub unusable_certificates: Vec<(String, String)>,
     /// The resources with a filter that failed to start.
@@ -130,7 +134,7 @@ pub struct StoreSymptoms {
     pub missed_checks: u64,
     /// The unary calls of the last minute.
     pub calls: u64,
-    /// Those that failed through no fault of the client.
+    /// Those that failed through no fault of the client, since it last lacked a quorum.
     pub failed_calls: u64,
 }
 
@@ -146,6 +150,9 @@ pub struct FlowErrors {
     pub counts: Vec<(u64, u64)>,
     /// The latest error, in words.
     pub last_error: Option<String>,
+    /// Its cause, if that lies with the upstream. 0.6 does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Cause>,
     /// Its response flags.
     pub flags: Vec<String>,
     /// Its [`Failure::filter_resource`].
@@ -235,6 +242,11 @@ impl Symptoms {
                 ("", None) => format!("the status {}", failure.status),
                 (details, _) => details.to_owned(),
             };
+            if let Some(cause) = failure.cause {
+                text = cause.to_string();
+            }
+            let is_relayed = failure.details.is_empty() && failure.endpoint.is_some();
+            flow.cause = (failure.cause).or(is_relayed.then_some(Cause::Status(failure.status)));
             text.extend(failure.endpoint.iter().map(|it| format!(" ({it})")));
             (flow.last_error, flow.flags) = (Some(text), failure.flags.clone());
             flow.filter_resource = failure.known_filter_resource().map(str::to_owned);

@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::cause::CauseRow;
 use crate::view::common::{EndpointCounts, Origin, Traffic};
 
 /// The endpoints that match a query.
@@ -35,6 +36,8 @@ pub struct EndpointRow {
     pub zone: String,
     /// The merged state.
     pub state: EndpointState,
+    /// Why it fails, and from which nodes. The most common cause comes first.
+    pub causes: Vec<CauseRow>,
     /// The verdict of each node that checks it.
     pub probes: Vec<ProbeVerdict>,
     /// The nodes that have ejected it.

@@ -42,7 +42,7 @@ pub struct ErrorRow {
     pub protocol: String,
     /// The method.
     pub method: String,
-    /// The host.
+    /// The host, or the server name of a TLS connection.
     pub host: String,
     /// The path, without its query.
     pub path: String,
@@ -56,6 +56,8 @@ pub struct ErrorRow {
     pub flags: Vec<String>,
     /// Why it failed; empty if the upstream itself sent the error.
     pub reason: String,
+    /// Why the last attempt got no response, in the words of the `endpoints` view.
+    pub cause: String,
     /// The number of attempts at an upstream.
     pub attempts: u32,
     /// How long it took.
@@ -70,4 +72,6 @@ pub struct ErrorRow {
     pub cluster: String,
     /// The endpoint of the last attempt.
     pub endpoint: String,
+    /// The name of that endpoint, if it is an instance of a Service.
+    pub instance: String,
 }

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cause::Cause;
 use crate::view::common::Origin;
 use crate::view::keys::ServiceKeys;
 use crate::view::settings::{ServiceSettings, SettingsRow};
@@ -91,6 +92,9 @@ pub struct InstanceProbe {
     pub has_passed: bool,
     /// Why the last check has failed.
     pub failure: Option<String>,
+    /// The code of that cause, which 0.6 does not report.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub cause: Option<Cause>,
 }
 
 impl ProbeRow {

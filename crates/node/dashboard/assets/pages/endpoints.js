@@ -29,6 +29,7 @@ export const endpoints = {
         { title: "State", class: "narrow", cell: (row) => badge(row.state === "unknown" ? "unchecked" : row.state) },
         { title: "Cluster", cell: (row) => link("graph", clusterFocus(row), format.shortName(row.cluster)) },
         { title: "Address", cell: (row) => [h("span.mono", {}, row.address), detail(row.zone)] },
+        { title: "Cause", cell: causes },
         { title: "Verdict of each prober", cell: verdicts },
         // Latency is not measured per endpoint.
         ...TRAFFIC_COLUMNS.slice(0, 3),
@@ -41,6 +42,12 @@ export const endpoints = {
 /** @param {EndpointRow} row */
 function clusterFocus({ cluster }) {
   return { focus: `cluster:${cluster}`, selected: `cluster:${cluster}` };
+}
+
+/** A 0.6 server sends no causes. @param {EndpointRow} row */
+function causes({ causes = [] }) {
+  if (causes.length === 0) return h("span.quiet", {}, format.NONE);
+  return causes.map(({ message, nodes }) => h("div", {}, message, detail(`from ${format.some(nodes, 3)}`)));
 }
 
 /** @param {EndpointRow} row */

@@ -46,13 +46,15 @@ function status({ status, grpc_status, method, protocol, is_client_error, flags 
 }
 
 /** A 0.2 node gives no reason for a route's own response. @param {ErrorRow} row */
-function reason({ reason, endpoint }) {
-  return reason || (endpoint ? "sent by the upstream" : "sent by the route or a filter");
+function reason({ cause, reason, endpoint }) {
+  const text = reason || (endpoint ? "sent by the upstream" : "sent by the route or a filter");
+  return cause ? `${cause}: ${text}` : text;
 }
 
 /** @param {ErrorRow} row */
-function upstream({ cluster, endpoint, attempts }) {
-  return [filterLink("cluster", cluster), detail(endpoint, attempts > 1 && `, ${attempts} attempts`)];
+function upstream({ cluster, endpoint, instance, attempts }) {
+  const target = instance ? `instance ${instance} at ${endpoint}` : endpoint;
+  return [filterLink("cluster", cluster), detail(target, attempts > 1 && `, ${attempts} attempts`)];
 }
 
 /** @param {ErrorRow} row */

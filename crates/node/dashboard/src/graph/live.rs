@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use mesh_report::cause::CauseRow;
 use mesh_report::merge::{EndpointAttempts, rates};
 use mesh_report::report::{self, Counters, FlowKey, OVERFLOW, SERVICE_PORT};
 use mesh_report::view::{EndpointCounts, EndpointRow, EndpointState, Health, Layer, Traffic};
@@ -59,11 +60,17 @@ impl LiveGraph {
             .map(|rows| (tally.resource(Layer::Cluster, &rows[0].cluster), rows))
             .collect();
         let mut graph = tally.finish(traffic.span_ms);
+        let mut causes = HashMap::new();
         let attempts = EndpointAttempts::new(traffic);
         for (cluster, rows) in clusters {
             graph.add_endpoints(cluster, rows, &attempts);
+            let mut down = rows.iter().filter(|it| it.state >= EndpointState::Ejected);
+            causes.extend(
+                down.find(|it| !it.causes.is_empty())
+                    .map(|it| (cluster, it)),
+            );
         }
-        graph.judge_clusters();
+        graph.judge_clusters(&causes);
         graph.parents = vec![Vec::new(); graph.vertices.len()];
         graph.children = graph.parents.clone();
         for LiveLink { link, .. } in &graph.links {
@@ -96,15 +103,22 @@ impl LiveGraph {
         cluster.endpoints = Some(EndpointCounts::of(rows));
     }
 
-    fn judge_clusters(&mut self) {
-        let vertices = self.vertices.iter_mut();
-        for cluster in vertices.filter(|it| it.vertex.layer == Layer::Cluster) {
+    /// `causes` has, by the index of its cluster, one endpoint that is down for a known cause.
+    fn judge_clusters(&mut self, causes: &HashMap<usize, &EndpointRow>) {
+        let vertices = self.vertices.iter_mut().enumerate();
+        for (index, cluster) in vertices.filter(|(_, it)| it.vertex.layer == Layer::Cluster) {
             let counts = *cluster.endpoints.get_or_insert_default();
             let (down, total) = (counts.unhealthy + counts.ejected, counts.total());
-            let reason = || match total {
+            let count = || match total {
                 1 => "its only endpoint is down".to_owned(),
                 _ if down == 1 => format!("1 of {total} endpoints is down"),
                 _ => format!("{down} of {total} endpoints are down"),
+            };
+            let reason = || match causes.get(&index) {
+                Some(row) => {
+                    CauseRow::explain(&format!("{}: {}", count(), row.address), &row.causes)
+                }
+                None => count(),
             };
             // A service may be scaled to zero, which matters only once it gets requests.
             if total == 0 && !cluster.traffic.is_idle() {
@@ -166,11 +180,14 @@ fn endpoint(row: &EndpointRow, traffic: Traffic) -> LiveVertex {
     let mut live = LiveVertex::new(Arc::new(vertex), traffic);
     match (row.state, row.ejections.as_slice()) {
         (EndpointState::Unhealthy, _) => {
-            let reason = match row.probes.is_empty() && row.traffic.errors_per_second > 0.0 {
-                true => "it is unchecked",
-                false => "it fails its health checks",
+            let reason = if !row.causes.is_empty() {
+                CauseRow::summary(&row.causes)
+            } else if row.probes.is_empty() && row.traffic.errors_per_second > 0.0 {
+                "it is unchecked".to_owned()
+            } else {
+                "it fails its health checks".to_owned()
             };
-            live.worsen(Health::Failing, reason.to_owned());
+            live.worsen(Health::Failing, reason);
         }
         (_, [first, others @ ..]) => {
             let nodes = match others.len() {
@@ -178,7 +195,10 @@ fn endpoint(row: &EndpointRow, traffic: Traffic) -> LiveVertex {
                 others => format!("{} nodes", others + 1),
             };
             let reason = format!("ejected by {nodes} for {}", first.reason);
-            live.worsen(Health::Degraded, reason);
+            live.worsen(Health::Degraded, CauseRow::explain(&reason, &row.causes));
+        }
+        _ if !row.causes.is_empty() => {
+            live.worsen(Health::Degraded, CauseRow::summary(&row.causes))
         }
         (EndpointState::Healthy, []) => live.health = live.health.max(Health::Healthy),
         (EndpointState::Unknown | EndpointState::Ejected, []) => {}

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_health::{Health, HealthView};
+use mesh_report::cause::Cause;
 use mesh_report::event::{Event, EventKind};
 use mesh_report::scope::namespace_of;
 use mesh_report::view::{InstanceHealth, Severity};
@@ -14,6 +15,8 @@ use node_services::LocalInstances;
 use node_services::catalog::Catalog;
 use proxy_server::ProxyServer;
 use tokio::sync::watch;
+
+use crate::instance_causes::InstanceCauses;
 
 /// How long changes are collected, so that a burst costs one comparison.
 const BATCH_DELAY: Duration = Duration::from_millis(250);
@@ -27,11 +30,11 @@ struct Failing(BTreeSet<(Arc<str>, SocketAddr)>);
 /// Never returns.
 pub async fn record_health(
     mut views: watch::Receiver<Arc<HealthView>>,
-    catalog: Catalog,
-    instances: LocalInstances,
+    causes: InstanceCauses,
     events: EventLog,
 ) {
-    let is_news = |cluster: &str, address| is_news(&catalog, &instances, cluster, address);
+    let InstanceCauses { catalog, instances } = &causes;
+    let is_news = |cluster: &str, address| is_news(catalog, instances, cluster, address);
     let mut before = views.borrow_and_update().clone();
     let mut failing = Failing::default();
     failing.update(&HealthView::default(), &before, is_news);
@@ -41,7 +44,8 @@ pub async fn record_health(
             let label = label(&catalog.proxy, &change.cluster, change.address);
             let event = |message| event(&change.cluster, &label, message);
             events.record(if change.has_failed {
-                event("fails its health checks").with_severity(Severity::Warning)
+                let failure = event("fails its health checks").with_cause(cause(&causes, &change));
+                failure.with_severity(Severity::Warning)
             } else {
                 event("passes its health checks again")
             });
@@ -50,6 +54,20 @@ pub async fn record_health(
         tokio::time::sleep(BATCH_DELAY).await;
     }
     std::future::pending().await
+}
+
+/// Why an endpoint has failed, if this node knows.
+fn cause(causes: &InstanceCauses, change: &Change) -> Option<Cause> {
+    let proxy = &causes.catalog.proxy;
+    let cluster = proxy.cluster(&change.cluster)?;
+    if cluster.service.is_none() {
+        return proxy.probe_cause(&change.cluster, change.address);
+    }
+    let endpoint = cluster
+        .endpoints
+        .iter()
+        .find(|it| it.address == change.address)?;
+    causes.of(&cluster, endpoint)
 }
 
 /// A failure or a recovery.
@@ -131,15 +149,15 @@ pub async fn record_ejections(proxy: Arc<ProxyServer>, events: EventLog) {
             let Some(now) = proxy.ejected_endpoints(&cluster) else {
                 continue;
             };
-            let event = |address, message: &str| {
-                event(&cluster, &label(&proxy, &cluster, address), message)
-            };
-            for (address, cause) in now.iter().filter(|it| !before.contains_key(it.0)) {
-                let message = format!("was ejected by outlier detection ({cause})");
-                events.record(event(*address, &message).with_severity(Severity::Warning));
+            for (address, kind) in now.iter().filter(|it| !before.contains_key(it.0)) {
+                let label = label(&proxy, &cluster, *address);
+                let message = format!("was ejected by outlier detection ({kind})");
+                let ejected = event(&cluster, &label, &message).with_severity(Severity::Warning);
+                events.record(ejected.with_cause(proxy.attempt_cause(&cluster, &label)));
             }
             for address in before.keys().filter(|it| !now.contains_key(it)) {
-                events.record(event(*address, "is no longer ejected"));
+                let label = label(&proxy, &cluster, *address);
+                events.record(event(&cluster, &label, "is no longer ejected"));
             }
             if !now.is_empty() {
                 ejected.insert(cluster, now);

@@ -44,8 +44,9 @@ pub(super) fn build(
     parameters: &Parameters,
 ) -> Result<Errors, ViewError> {
     let node = parameters.text("node");
-    let mut requests = merge::errors(&fetched.reports);
-    requests.retain(|row| node.is_none_or(|node| node == row.node));
+    let reports = fetched.reports.iter();
+    let reports = reports.filter(|(name, _)| node.is_none_or(|node| node == name.as_str()));
+    let mut requests = merge::errors(reports);
     let omitted = truncate(&mut requests, parameters.limit(ROWS)?);
     Ok(Errors {
         origin,

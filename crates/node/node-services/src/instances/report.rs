@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
+use mesh_report::cause::Cause;
 use mesh_report::report::{InstanceProbe, Report, ReportRequest};
 use node_mesh::reports::ReportPart;
-use proxy_config::compiled::ResourceName;
+use proxy_config::compiled::{ResourceName, is_workload_ip};
 use proxy_server::health_check::LastCheck;
 
 use super::{LocalInstances, Phase, Row, active_probe, holder};
-
-const NOT_READY: &str = "it does not listen, or fails its own health check";
 
 impl LocalInstances {
     /// Whether the instance that serves the registration `id` is being stopped on purpose.
@@ -17,6 +16,18 @@ impl LocalInstances {
         let table = self.0.table.borrow();
         let entry = table.get(service).and_then(|it| holder(it, id));
         entry.is_some_and(|it| it.phase == Phase::Draining)
+    }
+
+    /// Why the instance that serves the registration `id` gets no calls, if it is on this node.
+    pub fn cause(&self, service: &ResourceName, id: &str) -> Option<Cause> {
+        let table = self.0.table.borrow();
+        let entry = holder(table.get(service)?, id)?;
+        match entry.phase {
+            Phase::Healthy => None,
+            Phase::Draining => Some(Cause::Draining),
+            _ if !entry.spec.is_ready => Some(Cause::NotReady),
+            Phase::Starting | Phase::Unhealthy => entry.last_check.cause(),
+        }
     }
 }
 
@@ -46,17 +57,25 @@ impl ReportPart for LocalInstances {
 
 fn describe(row: &Row, phase: Phase, last: &LastCheck) -> Option<InstanceProbe> {
     let (service, spec, endpoint) = row.read()?;
+    // That of an isolated instance stands for its network namespace, and exists nowhere.
+    let address = if is_workload_ip(endpoint.address.ip()) {
+        format!("isolated:{}", endpoint.address.port())
+    } else {
+        spec.address.to_string()
+    };
     let result = match active_probe(&service, &spec, endpoint) {
-        _ if !spec.is_ready => Some(Err(NOT_READY.to_owned())),
+        _ if !spec.is_ready => Some(Err(Cause::NotReady)),
         Some((key, probe)) => last.result(key.address, &probe),
         None => Some(Ok(())),
     };
+    let cause = result.and_then(Result::err);
     Some(InstanceProbe {
         service: format!("{}/{}", service.name.namespace, service.name.name),
         instance: row.id.to_string(),
-        address: spec.address.to_string(),
+        address,
         is_healthy: phase == Phase::Healthy,
         has_passed: result == Some(Ok(())),
-        failure: result.and_then(Result::err),
+        failure: cause.map(|it| it.to_string()),
+        cause,
     })
 }

@@ -8,6 +8,7 @@ mod hang;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use mesh_report::cause::Cause;
 use mesh_report::report::EndpointTraffic;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -34,6 +35,17 @@ pub(super) struct Attempts {
     pub(super) workers: Box<[AttemptCounters]>,
     pub(super) hang: Hang,
     pub(super) datagrams: DatagramReplies,
+    /// Why the latest failed attempt failed, and when. A success does not touch it.
+    pub(super) last_failure: Mutex<Option<(Cause, Instant)>>,
+}
+
+/// How the attempts at one endpoint have failed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Trouble {
+    pub(crate) cause: Cause,
+    pub(crate) at: Instant,
+    /// It hangs, or has stopped replying to datagrams.
+    pub(crate) is_unresponsive: bool,
 }
 
 /// A worker's handle to an endpoint's [`Attempts`].
@@ -52,6 +64,20 @@ impl Attempts {
     pub(super) fn is_hung(&self) -> bool {
         self.hang.is_confirmed(self.responses())
     }
+
+    fn trouble(&self, now: Instant) -> Option<Trouble> {
+        let is_unresponsive = self.is_hung() || self.datagrams.has_stopped(now);
+        let (cause, at) = if is_unresponsive {
+            (Cause::ResponseTimeout, now)
+        } else {
+            (*self.last_failure.lock())?
+        };
+        Some(Trouble {
+            cause,
+            at,
+            is_unresponsive,
+        })
+    }
 }
 
 /// The counters of a cluster's endpoints, by label. A worker takes the lock once per endpoint.
@@ -65,6 +91,7 @@ impl AttemptTable {
             Arc::new(Attempts {
                 workers: (0..workers).map(|_| AttemptCounters::default()).collect(),
                 hang: Hang::default(),
+                last_failure: Mutex::default(),
                 datagrams: DatagramReplies::new(workers, Instant::now()),
             })
         };
@@ -90,12 +117,11 @@ impl AttemptTable {
         });
     }
 
-    /// The number of endpoints that hang, or have stopped replying to datagrams.
-    pub(crate) fn unresponsive(&self, now: Instant) -> usize {
+    /// The endpoints at which an attempt has ever failed, by label.
+    pub(crate) fn troubles(&self, now: Instant) -> HashMap<Arc<str>, Trouble> {
         let table = self.0.lock();
-        let is_unresponsive = |attempts: &&EndpointAttempts| {
-            attempts.is_hung() || attempts.datagrams.has_stopped(now)
-        };
-        table.values().filter(is_unresponsive).count()
+        let entries = table.iter();
+        let entries = entries.filter_map(|(label, it)| Some((it.trouble(now)?, label)));
+        entries.map(|(it, label)| (label.clone(), it)).collect()
     }
 }

@@ -29,12 +29,11 @@ impl ConnectBackoffs {
         Some(*until - now)
     }
 
-    /// The number of endpoints that some worker has failed to reach since `start`, and not reached
-    /// afterwards.
-    pub(crate) fn unreached_since(&self, start: Instant) -> usize {
+    /// The endpoints that some worker has failed to reach since `start`, and not reached afterwards.
+    pub(crate) fn unreached_since(&self, start: Instant) -> BTreeSet<SocketAddr> {
         let backoffs = self.lock();
         let recent = backoffs.iter().filter(|(_, until)| *until > start);
-        BTreeSet::from_iter(recent.map(|(address, _)| address)).len()
+        recent.map(|(address, _)| *address).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<(SocketAddr, Instant)>> {
@@ -130,8 +129,12 @@ mod tests {
             shared.remaining(address, Instant::now() + 2 * BACKOFF),
             None
         );
-        assert_eq!(shared.unreached_since(before), 1);
-        assert_eq!(shared.unreached_since(Instant::now() + 2 * BACKOFF), 0);
+        assert_eq!(shared.unreached_since(before), BTreeSet::from([address]));
+        assert!(
+            shared
+                .unreached_since(Instant::now() + 2 * BACKOFF)
+                .is_empty()
+        );
         one.record(true);
         assert!(is_in_backoff(address));
         drop(other);

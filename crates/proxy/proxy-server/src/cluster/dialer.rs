@@ -27,6 +27,7 @@ use tokio::net::TcpStream;
 use self::claims::{AddressClaim, ClaimId, Claims, PortOwner, destination, is_foreign};
 use self::socket::{SocketSource, behind_nat, connect_masked};
 use self::teams::{Teams, teams_of};
+use super::causes::ProbeCauses;
 use super::probe_timeouts::ProbeTimeouts;
 use super::reachability::Reachability;
 use crate::net::io::connect_unix;
@@ -43,6 +44,7 @@ struct Shared {
     version: AtomicU64,
     reachability: Reachability,
     probe_timeouts: ProbeTimeouts,
+    probe_causes: ProbeCauses,
     failed_names: failed_names::FailedNames,
 }
 
@@ -247,6 +249,10 @@ impl Dialer {
 
     pub(crate) fn probe_timeouts(&self) -> &ProbeTimeouts {
         &self.local.0.probe_timeouts
+    }
+
+    pub(crate) fn probe_causes(&self) -> &ProbeCauses {
+        &self.local.0.probe_causes
     }
 
     /// The address that a connection to `endpoint` dials, if that takes an ordinary TCP socket and this

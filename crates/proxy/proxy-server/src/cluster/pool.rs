@@ -49,7 +49,7 @@ pub(crate) struct Endpoint {
     /// The DNS name that it was resolved from, if any.
     pub(crate) hostname: Option<Arc<str>>,
     /// The instance of a Service that it stands for, if any. `address` is then not dialled.
-    pub(super) instance: Option<Arc<Instance>>,
+    pub(crate) instance: Option<Arc<Instance>>,
     /// The address as text, for the access log.
     pub(crate) label: Box<str>,
     active: Cell<u32>,

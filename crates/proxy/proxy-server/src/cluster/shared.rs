@@ -85,7 +85,7 @@ pub(crate) struct ClusterShared {
     pub(crate) connect_backoffs: Arc<ConnectBackoffs>,
     pub(crate) absence: Absence,
     pub(super) session_closer: SessionCloser,
-    pub(super) dialer: Dialer,
+    pub(crate) dialer: Dialer,
     pub(crate) used_services: UsedServices,
     /// The TLS connector. The lock is taken only for new connections.
     connector: Mutex<Option<Arc<ClientContext>>>,

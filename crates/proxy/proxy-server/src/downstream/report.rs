@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use mesh_report::cause::Cause;
 use mesh_report::report::Failure;
 use proxy_config::compiled::Protocol;
 use tokio::time::Instant;
@@ -30,7 +31,7 @@ pub(super) struct Opening<'a> {
     pub(super) upstream: Option<&'a Upstream>,
     /// The index in `upstream` of the endpoint that was tried last.
     pub(super) endpoint: Option<usize>,
-    /// The SNI of a passthrough connection.
+    /// The SNI of a passthrough connection, or of a failed handshake.
     pub(super) server_name: Option<&'a str>,
     pub(super) duration: Duration,
 }
@@ -118,6 +119,19 @@ impl<'a> Opening<'a> {
         }
     }
 
+    fn cause(&self, flag: ResponseFlag) -> Option<Cause> {
+        match flag {
+            ResponseFlag::UpstreamOverflow => Some(Cause::CircuitBreaker),
+            ResponseFlag::UpstreamTimeout => Some(Cause::ResponseTimeout),
+            // A tunnel to an instance can fail without a failed connect.
+            ResponseFlag::UpstreamConnectFailure => {
+                let upstream = self.upstream.filter(|it| it.cluster.service.is_none())?;
+                upstream.last_cause(self.endpoint?)
+            }
+            _ => None,
+        }
+    }
+
     #[cold]
     fn keep(&self, class: OutcomeClass, flag: Option<ResponseFlag>, details: &dyn Display) {
         let protocol = match self.listener.config.protocol {
@@ -126,10 +140,14 @@ impl<'a> Opening<'a> {
             Protocol::Udp(_) => "UDP",
         };
         let endpoint = self.upstream.zip(self.endpoint);
+        let instance =
+            endpoint.and_then(|(upstream, index)| upstream.endpoints[index].instance.as_ref());
         self.worker.failures.add(class, Instant::now(), || Failure {
             duration_micros: self.duration.as_micros() as u64,
             flow: self.flow().key(),
             endpoint: endpoint.map(|(upstream, index)| upstream.endpoints[index].label.to_string()),
+            instance: instance.map(|it| it.name().into_owned()),
+            cause: flag.and_then(|flag| self.cause(flag)),
             client: self.client.ip().to_string(),
             protocol: protocol.to_owned(),
             authority: excerpt(self.server_name.unwrap_or_default()),

@@ -9,14 +9,17 @@ use std::borrow::Cow;
 use std::io;
 use std::net::SocketAddr;
 
+use mesh_report::cause::Cause;
 use proxy_config::compiled::{
     ClusterTls, HealthCheck, HealthCheckKind, ProxyProtocolVersion, UpstreamHttp, is_workload_ip,
 };
+use tls::TlsErrorKind;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use super::connectors::Connectors;
+use crate::cluster::causes::{io_cause, tls_cause};
 use crate::cluster::{Dialer, server_name};
 use crate::net::io::{Alpn, HandshakeError, Stream};
 use crate::net::proxy_protocol::{AddressPair, encode_header};
@@ -30,12 +33,15 @@ pub enum HealthCheckError {
     /// The connection failed or broke.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// The TLS handshake failed.
+    /// The TLS handshake failed. It has no kind if the connection closed.
     #[error("{0}")]
-    Tls(String),
+    Tls(String, Option<TlsErrorKind>),
     /// This node cannot load the cluster's TLS files or Secrets.
     #[error("{0}")]
     Files(#[from] tls::LoadError),
+    /// The connection, with its TLS handshake, was not established within the timeout.
+    #[error("timed out connecting")]
+    ConnectTimedOut,
     /// No complete response arrived within the timeout.
     #[error("timed out waiting for a response")]
     TimedOut,
@@ -73,7 +79,38 @@ pub enum HealthCheckError {
 
 impl From<HandshakeError> for HealthCheckError {
     fn from(error: HandshakeError) -> Self {
-        Self::Tls(error.to_string())
+        let kind = match &error {
+            HandshakeError::Tls(error) => Some(error.kind()),
+            HandshakeError::ClosedBeforeStart | HandshakeError::Closed(_) => None,
+        };
+        Self::Tls(error.to_string(), kind)
+    }
+}
+
+impl HealthCheckError {
+    /// What reports show of it. Only the log has its details.
+    pub(crate) fn cause(&self) -> Cause {
+        match self {
+            Self::Io(error) => io_cause(error),
+            Self::Tls(_, kind) => tls_cause(*kind),
+            Self::Files(_) => Cause::TlsFailed,
+            Self::ConnectTimedOut => Cause::ConnectTimeout,
+            Self::TimedOut => Cause::ResponseTimeout,
+            Self::SelfConnect => Cause::ConnectionRefused,
+            Self::Closed => Cause::ConnectionReset,
+            Self::Http2(error) if error.is_io() || error.is_remote() => Cause::ConnectionReset,
+            Self::NotHttp | Self::Http2(_) => Cause::UnexpectedResponse,
+            Self::Status(status) => Cause::Status(*status),
+            Self::Grpc(status) => status
+                .parse()
+                .map_or(Cause::UnexpectedResponse, Cause::GrpcStatus),
+            Self::NotServing => Cause::GrpcNotServing,
+            Self::Step { number, .. } => Cause::ProbeStep(*number as u16),
+        }
+    }
+
+    pub(super) fn is_timeout(&self) -> bool {
+        matches!(self, Self::ConnectTimedOut | Self::TimedOut)
     }
 }
 
@@ -86,8 +123,9 @@ pub(crate) async fn check(
 ) -> Result<(), HealthCheckError> {
     address.set_port(probe.port.unwrap_or_else(|| address.port()));
     let deadline = Instant::now() + probe.timeout;
+    let connected = timeout_at(deadline, connect(address, probe, dialer, connectors)).await;
+    let stream = connected.unwrap_or(Err(HealthCheckError::ConnectTimedOut))?;
     let attempt = async {
-        let stream = connect(address, probe, dialer, connectors).await?;
         match &probe.kind {
             HealthCheckKind::Tcp => Ok(()),
             HealthCheckKind::Steps(list) => steps::check(stream, list, deadline).await,

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use mesh_report::cause::Cause;
 use parking_lot::Mutex;
 use proxy_config::compiled::HealthCheck;
 
@@ -14,22 +15,28 @@ pub struct LastCheck(Arc<Mutex<Option<Finished>>>);
 struct Finished {
     address: SocketAddr,
     probe: HealthCheck,
-    result: Result<(), String>,
+    /// `None` if it has passed.
+    cause: Option<Cause>,
 }
 
 impl LastCheck {
     /// `None` until this very check has run: the result of another is no evidence for it.
-    pub fn result(&self, address: SocketAddr, probe: &HealthCheck) -> Option<Result<(), String>> {
+    pub fn result(&self, address: SocketAddr, probe: &HealthCheck) -> Option<Result<(), Cause>> {
         let last = self.0.lock();
         let last = last.as_ref()?;
-        (last.address == address && last.probe == *probe).then(|| last.result.clone())
+        (last.address == address && last.probe == *probe).then(|| last.cause.map_or(Ok(()), Err))
     }
 
-    pub(super) fn set(&self, address: SocketAddr, probe: &HealthCheck, result: Result<(), String>) {
+    /// Why the last check has failed, whichever probe it ran.
+    pub fn cause(&self) -> Option<Cause> {
+        self.0.lock().as_ref()?.cause
+    }
+
+    pub(super) fn set(&self, address: SocketAddr, probe: &HealthCheck, cause: Option<Cause>) {
         *self.0.lock() = Some(Finished {
             address,
             probe: probe.clone(),
-            result,
+            cause,
         });
     }
 }

@@ -6,6 +6,7 @@ mod access_log;
 mod buffers;
 mod calls;
 mod clusters;
+mod endpoints;
 mod filters;
 mod http3;
 mod outlier;

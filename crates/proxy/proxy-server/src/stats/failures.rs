@@ -50,7 +50,13 @@ impl FailureLog {
         let all = selected.iter().flatten().rev();
         let mut found: Vec<_> = all.filter(|failure| query.matches(failure)).collect();
         found.sort_by_key(|failure| Reverse(failure.time_ms));
-        found.truncate(query.limit);
+        // The two hops of a call become one row, so each kind has the whole limit.
+        let mut counts = [0_usize; 2];
+        found.retain(|failure| {
+            let count = &mut counts[usize::from(failure.is_second_hop())];
+            *count += 1;
+            *count <= query.limit
+        });
         found.into_iter().map(|it| Failure::clone(it)).collect()
     }
 

@@ -12,7 +12,7 @@ use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::kind::cluster::dns_family::{AddressCounts, DnsFamily};
-use crate::kind::cluster::instance::{Instance, LocalPort, sole_offer};
+use crate::kind::cluster::instance::{Instance, LocalPort, location, sole_offer};
 use crate::validation::Validator;
 use crate::value::address::Address;
 use crate::value::dns_name::DnsName;
@@ -266,7 +266,7 @@ impl Endpoint {
         match (&self.instance, &self.socket) {
             (Some(instance), _) => format!("{}/{}", instance.node, instance.location()),
             (None, Some(path)) => format!("unix:{path}"),
-            (None, None) => self.address.to_string(),
+            (None, None) => location(self.address),
         }
     }
 }

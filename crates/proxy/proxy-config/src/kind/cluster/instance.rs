@@ -117,6 +117,17 @@ pub fn is_workload_ip(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V6(ip) if ip.to_bits() >> 64 == WORKLOAD_PREFIX)
 }
 
+/// An address for display. One that stands for a network namespace exists nowhere.
+pub(super) fn location(address: SocketAddr) -> String {
+    match address.ip() {
+        IpAddr::V6(ip) if is_workload_ip(address.ip()) => {
+            let [.., high, low] = ip.segments();
+            format!("isolated-{high:04x}{low:04x}:{}", address.port())
+        }
+        _ => address.to_string(),
+    }
+}
+
 /// The name of the first unnamed instance of a Service on `node`: its own, as a DNS label.
 pub fn default_instance_name(node: &NodeName) -> String {
     let fit = |it: char| {
@@ -193,10 +204,7 @@ impl Instance {
     /// What tells it from the other instances of its node in logs and metrics.
     pub(super) fn location(&self) -> String {
         match self.address {
-            Address::Ip(SocketAddr::V6(address)) if self.is_isolated() => {
-                let [.., high, low] = address.ip().segments();
-                format!("isolated-{high:04x}{low:04x}:{}", address.port())
-            }
+            Address::Ip(address) => location(address),
             _ => self.address.to_string(),
         }
     }

@@ -16,6 +16,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
+use super::abandon::PendingConnect;
 use super::connect_error::{ConnectDeadline, ConnectError};
 use super::{Upstream, service};
 use crate::cluster::contact::{Contact, set_keepalive};
@@ -88,6 +89,16 @@ impl Upstream {
         server_name(host)
     }
 
+    /// Records the cause of a failed connect, unless a client may have provoked it.
+    #[cold]
+    pub(super) fn note_connect_error(&self, endpoint: usize, error: &ConnectError) {
+        if let Some(cause) = error.cause(&self.cluster)
+            && !matches!(error, ConnectError::SniMismatch(_))
+        {
+            self.note_cause(endpoint, cause);
+        }
+    }
+
     /// Whether a handshake failure may only mean that a healthy endpoint does not serve this name.
     ///
     /// Clients can invent names, so the endpoint is blamed only if another endpoint has a
@@ -128,7 +139,8 @@ pub(crate) async fn connect(
                 Acquired::New(permit) => permit,
             },
         };
-        open(upstream, endpoint, reuse.scope(), permit, timer, deadline).await
+        let opened = open(upstream, endpoint, reuse.scope(), permit, timer, deadline).await;
+        opened.inspect_err(|error| upstream.note_connect_error(endpoint, error))
     });
     slow_path.await
 }
@@ -311,8 +323,14 @@ async fn await_established<T>(
             upstream.endpoints[endpoint].note_stall();
         }
     };
-    let slow = Instant::now() + SLOW_CONNECT;
-    let result = timer
+    let started = Instant::now();
+    let pending = PendingConnect {
+        upstream,
+        endpoint,
+        started,
+    };
+    let slow = started + SLOW_CONNECT;
+    let mut result = timer
         .until(|| earlier(due(), Some(slow)), &mut established)
         .await;
     match &result {
@@ -324,9 +342,10 @@ async fn await_established<T>(
         Ok(_) => {}
         Err(Elapsed) => {
             suspect();
-            return timer.until(due, established).await;
+            result = timer.until(due, established).await;
         }
     }
+    pending.finish();
     result
 }
 

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mesh_report::cause::Cause;
 use proxy_balance::{Ewma, Load, PickContext};
 use proxy_config::compiled::{Balance, Labels};
 use rand::RngExt as _;
@@ -211,6 +212,7 @@ impl Upstream {
             attempts.responses.increment();
             if status >= 500 {
                 attempts.error_responses.increment();
+                self.note_cause(endpoint, Cause::Status(status));
             }
         } else {
             attempts.failures.increment();
@@ -220,6 +222,19 @@ impl Upstream {
         {
             counters.record(self.worker, policy, seen);
         }
+    }
+
+    /// Records why an attempt at `endpoint` has failed.
+    #[cold]
+    pub(crate) fn note_cause(&self, endpoint: usize, cause: Cause) {
+        *self.attempts(endpoint).last_failure.lock() = Some((cause, Instant::now()));
+    }
+
+    /// Why the latest attempt that failed at `endpoint` did, on any worker.
+    pub(crate) fn last_cause(&self, endpoint: usize) -> Option<Cause> {
+        let attempts = self.endpoints[endpoint].attempts.get()?;
+        let last = *attempts.last_failure.lock();
+        last.map(|(cause, _)| cause)
     }
 
     /// Records the start of a response to a request sent at `sent`. Protocols without a status pass
@@ -247,15 +262,27 @@ impl Upstream {
         elapsed: impl FnOnce() -> Duration,
     ) {
         self.record_outcome(endpoint, seen);
+        // A caller that knows more notes its own cause afterwards.
+        let cause = match seen {
+            AttemptOutcome::Status(status) => Cause::Status(status),
+            AttemptOutcome::Broken => Cause::ConnectionReset,
+            AttemptOutcome::LocalFailure => Cause::ResponseTimeout,
+        };
+        self.note_cause(endpoint, cause);
+        self.update_ewma(endpoint, |ewma, now| ewma.fail(elapsed(), now));
+    }
+
+    /// Records an attempt that got no connection, and so has lost no request.
+    pub(crate) fn record_connect_failure(&self, endpoint: usize) {
+        self.record_outcome(endpoint, AttemptOutcome::LocalFailure);
+        self.update_ewma(endpoint, Ewma::fail_to_connect);
+    }
+
+    fn update_ewma(&self, endpoint: usize, change: impl FnOnce(&mut Ewma, std::time::Instant)) {
         if self.tracks_latency() {
             let cell = &self.endpoints[endpoint].ewma;
             let mut ewma = cell.get();
-            let (took, now) = (elapsed(), Instant::now().into_std());
-            if seen == AttemptOutcome::Broken {
-                ewma.fail_after_delivery(took, now);
-            } else {
-                ewma.fail(took, now);
-            }
+            change(&mut ewma, Instant::now().into_std());
             cell.set(ewma);
         }
     }
@@ -284,8 +311,14 @@ impl Load for LoadView<'_> {
     fn response_time(&self, index: usize) -> f64 {
         let endpoint = &self.upstream.endpoints[index];
         let idle = endpoint.active() == 0;
-        self.now
-            .map_or(1.0, |now| endpoint.ewma.get().seconds(now.into_std(), idle))
+        let Some(now) = self.now.map(Instant::into_std) else {
+            return 1.0;
+        };
+        let ewma = endpoint.ewma.get();
+        if let Some(compared) = ewma.after_comparison(now, idle) {
+            endpoint.ewma.set(compared);
+        }
+        ewma.seconds(now, idle)
     }
 
     fn age(&self, index: usize) -> Duration {

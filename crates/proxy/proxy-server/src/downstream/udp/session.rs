@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use mesh_report::cause::Cause;
 use proxy_config::compiled::Protocol;
 use socket2::SockRef;
 use tokio::io::Interest;
@@ -189,6 +190,7 @@ impl Session {
         let since = || self.started.elapsed();
         self.upstream
             .record_failure(self.endpoint_index, AttemptOutcome::LocalFailure, since);
+        (self.upstream).note_cause(self.endpoint_index, Cause::ConnectionRefused);
         self.end_with(Some(ResponseFlag::UpstreamConnectFailure));
     }
 

@@ -1,5 +1,6 @@
 //! One attempt at one endpoint: gets a connection, runs the exchange, and classifies its end.
 
+mod cause;
 mod http2_request;
 mod instance;
 mod open;
@@ -61,6 +62,7 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
         Some(Ok(opened)) => opened,
         Some(Err(error)) => {
             blame::record_connect_error(request, endpoint, &error, retries);
+            cause::note_connect_error(upstream, endpoint, &error, record);
             let mut result = classify_connect_error(request, &error, record);
             instance::note_result(upstream, endpoint, &mut result, retries);
             TracedAttempt::finish(span, &result, record);
@@ -122,7 +124,10 @@ pub(super) async fn resume_or_attempt<W: ResponseWriter, B: RequestBody>(
         stream,
         opened,
         started,
+        span,
     } = *suspended;
+    let span =
+        span.and_then(|span| TracedAttempt::resume(request, endpoint, record.attempts, span));
     let _in_use = request.upstream.endpoints[endpoint].enter();
     request.context.upload.progress.restart(started);
     retries.note_connected();
@@ -132,7 +137,7 @@ pub(super) async fn resume_or_attempt<W: ResponseWriter, B: RequestBody>(
         endpoint,
         retries,
         record,
-        span: None,
+        span: span.as_deref(),
         started,
         has_received_continue: false,
         is_resumed: true,
@@ -149,7 +154,9 @@ pub(super) async fn resume_or_attempt<W: ResponseWriter, B: RequestBody>(
         is_reused: false,
         ..delivery
     };
-    conclude(exchange, end, delivery, false)
+    let result = conclude(exchange, end, delivery, false);
+    TracedAttempt::finish(span, &result, record);
+    result
 }
 
 /// Classifies the end of an exchange, and counts a failure against its endpoint.
@@ -166,6 +173,7 @@ fn conclude<W>(
     if matches!(result, AttemptResult::Finished(Outcome::Relayed)) {
         return result;
     }
+    exchange.record.cause = cause::of_result(&result);
     if !exchange.retries.is_reported_slow()
         && let Some(failure) = blame::endpoint_failure(request, &result, started, is_oversized)
     {
@@ -173,6 +181,9 @@ fn conclude<W>(
         request
             .upstream
             .record_failure(endpoint, failure, || ended - started);
+        if let Some(cause) = exchange.record.cause {
+            request.upstream.note_cause(endpoint, cause);
+        }
     }
     // The wait for a retry starts now, however long the client has been silent.
     request.context.upload.progress.mark();
@@ -216,7 +227,7 @@ fn classify_connect_error(
         ConnectError::Tls(kind) => ReplyReason::TlsHandshake(*kind),
         // Retry this as well: another endpoint may have a certificate for the name.
         ConnectError::SniMismatch(error) => return classify_connect_error(request, error, record),
-        ConnectError::TimedOut => ReplyReason::ConnectTimeout,
+        ConnectError::TimedOut | ConnectError::Abandoned => ReplyReason::ConnectTimeout,
         ConnectError::NoCertificate => {
             return AttemptResult::Aborted(ReplyReason::NoServiceCertificate);
         }

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http_head::HeaderList;
+use mesh_report::cause::Cause;
 use proxy_config::PathCondition;
 use proxy_config::access_log::LogSelection;
 use proxy_config::compiled::{Action, Route};
@@ -64,7 +65,10 @@ pub(crate) struct RequestRecord<'a> {
     pub(crate) upstream: Option<Rc<Upstream>>,
     pub(crate) endpoint: Option<Rc<Endpoint>>,
     pub(crate) attempts: u32,
-    /// Why it was sent again, although an endpoint that may have received it had not responded.
+    /// Why the latest attempt that got no response failed.
+    pub(crate) cause: Option<Cause>,
+    /// Why it was sent again: a connect failed, or an endpoint that may have received it had not
+    /// responded.
     pub(crate) repeat: Option<Box<str>>,
     pub(crate) request_id: String,
     /// What the configured filters recorded, if there are any.
@@ -99,6 +103,7 @@ impl RequestRecord<'_> {
             upstream: None,
             endpoint: None,
             attempts: 0,
+            cause: None,
             repeat: None,
             request_id: String::new(),
             filters: None,
@@ -176,6 +181,7 @@ impl RequestRecord<'_> {
         self.connection = attempt.connection;
         self.is_truncated = attempt.is_truncated;
         self.endpoint = attempt.endpoint;
+        self.cause = attempt.cause;
         self.response = attempt.response;
         self.repeat = self.repeat.take().or(attempt.repeat);
         self.fail_with(attempt.flag, attempt.details);

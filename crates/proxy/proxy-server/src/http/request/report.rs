@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use http::{Method, Version};
 use http_head::Token;
+use mesh_report::cause::Cause;
 use mesh_report::report::Failure;
 use proxy_config::compiled::Action;
 use tokio::time::Instant;
@@ -169,7 +170,10 @@ fn describe(
     let host = host.and_then(|host| host.to_str().ok()).unwrap_or_default();
     // A head that could not be read has a default method.
     let method = (!head.target().is_empty()).then(|| excerpt(head.method.as_str()));
+    let instance = record.endpoint.as_ref().and_then(|it| it.instance.as_ref());
     Failure {
+        instance: instance.map(|it| it.name().into_owned()),
+        cause: upstream_cause(record),
         endpoint: record.endpoint.as_ref().map(|it| it.label.to_string()),
         client: connection.client_ip(head).to_string(),
         caller: connection.caller.as_ref().map(ToString::to_string),
@@ -186,6 +190,22 @@ fn describe(
         attempts: record.attempts,
         trace_id: record.span.map(|span| format!("{:032x}", span.trace_id)),
         ..Failure::default()
+    }
+}
+
+/// The cause of the last attempt, if the request failed for the lack of a response.
+fn upstream_cause(record: &RequestRecord<'_>) -> Option<Cause> {
+    use ResponseFlag::*;
+    match record.flag.filter(|_| record.upstream_status == 0)? {
+        UpstreamOverflow => Some(Cause::CircuitBreaker),
+        NoHealthyUpstream
+        | UpstreamConnectFailure
+        | UpstreamTimeout
+        | UpstreamTermination
+        | UpstreamReset
+        | UpstreamProtocolError
+        | StreamIdleTimeout => record.cause,
+        _ => None,
     }
 }
 

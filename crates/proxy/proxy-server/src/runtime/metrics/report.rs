@@ -1,19 +1,19 @@
 //! The proxy's parts of the node's report: traffic, endpoints and recent failures.
 
-use std::collections::{BTreeMap, HashMap};
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use mesh_health::{HealthView, Reports, Verdict};
+use mesh_health::Reports;
 use mesh_report::report::{
-    Availability, Counters, Ejection, EndpointState, Failure, FailureQuery, Health,
-    InstanceTraffic, ObservedCall, ReportRequest,
+    Availability, Counters, EndpointState, Failure, FailureQuery, InstanceTraffic, ObservedCall,
+    ReportRequest,
 };
 use proxy_config::compiled::EndpointSource;
 
 use super::ProxyMetrics;
-use crate::cluster::{ClusterShared, SharedClusters};
+use super::endpoints::{EndpointEvidence, ejections};
+use crate::cluster::SharedClusters;
 
 impl ProxyMetrics {
     /// The traffic since the proxy started. Expired series are removed here, so call it regularly.
@@ -103,7 +103,12 @@ impl ProxyMetrics {
         request: &ReportRequest,
         verdicts: &Reports,
     ) -> BTreeMap<String, Vec<EndpointState>> {
-        let (health, now) = (self.sources().health.clone(), tokio::time::Instant::now());
+        let health = self.sources().health.clone();
+        let is_listed = |it: &EndpointState| {
+            let has_cause = it.probe_cause.or(it.attempt_cause).is_some();
+            let is_avoided = it.ejection.is_some() || it.is_backing_off || it.is_failing;
+            !request.notable_only || it.verdict.is_some() || is_avoided || has_cause
+        };
         let mut all = BTreeMap::new();
         for (key, shared) in &self.clusters(&request.clusters) {
             let Some(endpoint_set) = shared.endpoint_set.newest() else {
@@ -113,31 +118,8 @@ impl ProxyMetrics {
             if request.clusters.is_empty() && endpoint_set.configured.is_local() {
                 continue;
             }
-            let (probed, mut ejected) = (verdicts.get(key), ejections(shared));
-            let states = endpoint_set
-                .cluster
-                .endpoints
-                .iter()
-                .enumerate()
-                .filter_map(|(index, endpoint)| {
-                    let address = endpoint.address;
-                    let verdict = probed.and_then(|report| report.verdicts.get(&address));
-                    let ejection = ejected.remove(&address);
-                    let is_backing_off = shared.connect_backoffs.remaining(address, now).is_some()
-                        || endpoint_set.groups.is_unreachable(index);
-                    let is_notable = verdict.is_some() || ejection.is_some() || is_backing_off;
-                    (is_notable || !request.notable_only).then(|| EndpointState {
-                        address: endpoint.label(),
-                        zone: endpoint.zone.as_deref().map(str::to_owned),
-                        health: merged_health(&health, key, address),
-                        verdict: verdict.map(|verdict| match verdict {
-                            Verdict::Healthy => Health::Healthy,
-                            Verdict::Unhealthy => Health::Unhealthy,
-                        }),
-                        ejection,
-                        is_backing_off,
-                    })
-                });
+            let evidence = EndpointEvidence::new(shared, &health);
+            let states = evidence.states(&endpoint_set, verdicts.get(key), is_listed);
             let states: Vec<_> = states.collect();
             if !(request.notable_only && states.is_empty()) {
                 all.insert(key.to_string(), states);
@@ -155,25 +137,4 @@ impl ProxyMetrics {
         let entry = |key: &String| Some((Arc::<str>::from(&**key), all.get(&**key)?.clone()));
         keys.iter().filter_map(entry).collect()
     }
-}
-
-fn merged_health(view: &HealthView, cluster: &str, address: SocketAddr) -> Health {
-    match view.health(cluster, address) {
-        mesh_health::Health::Unknown => Health::Unknown,
-        mesh_health::Health::Healthy => Health::Healthy,
-        mesh_health::Health::Unhealthy => Health::Unhealthy,
-    }
-}
-
-fn ejections(shared: &ClusterShared) -> HashMap<SocketAddr, Ejection> {
-    let active = shared.ejections.read().active.into_iter();
-    let ejections = active.map(|(address, ejection)| {
-        let remaining = ejection.until.saturating_duration_since(Instant::now());
-        let ejection = Ejection {
-            reason: ejection.kind.as_str().to_owned(),
-            remaining_ms: remaining.as_millis() as u64,
-        };
-        (address, ejection)
-    });
-    ejections.collect()
 }

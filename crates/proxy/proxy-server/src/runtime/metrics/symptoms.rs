@@ -1,54 +1,38 @@
 //! The proxy's part of a node's symptoms.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
-use mesh_health::Reports;
-use mesh_report::report::{FailureQuery, FlowErrors, Health, ReportRequest, Symptoms};
-use tokio::time::Instant;
+use mesh_report::report::{
+    Availability, EndpointState, FailureQuery, FlowErrors, Health, Symptoms,
+};
 
 use super::ProxyMetrics;
+use super::endpoints::EndpointEvidence;
+use crate::cluster::EndpointSet;
 
 /// The most clusters and certificates that are listed.
 const LISTED_MAX: usize = 200;
-/// How long a failed connect counts against an endpoint that has not been reached since.
-const UNREACHED_TIME: Duration = Duration::from_secs(15);
+/// The most endpoints that are listed for one cluster.
+const ENDPOINTS_LISTED_MAX: usize = 5;
 
 impl ProxyMetrics {
     /// The symptoms of traffic, endpoints and certificates, given the flows with recent errors.
     pub fn symptoms(&self, flows: Vec<FlowErrors>) -> Symptoms {
-        let mut clusters = self.availability(&[]);
-        let notable = ReportRequest {
-            notable_only: true,
-            ..ReportRequest::default()
-        };
-        // An unchecked endpoint that refuses connections is not available.
-        for (cluster, endpoints) in self.endpoints(&notable, &Reports::default()) {
-            let avoided = endpoints.iter().filter(|it| {
-                it.is_backing_off && it.health == Health::Unknown && it.ejection.is_none()
-            });
-            if let Some(it) = clusters.get_mut(&cluster) {
-                it.healthy = it.healthy.saturating_sub(avoided.count() as u32);
-            }
-        }
-        // Retries hide one such endpoint among several, and its back-off is over between requests.
-        let now = Instant::now();
+        let (mut clusters, mut down) = (self.availability(&[]), BTreeMap::new());
+        let health = self.sources().health.clone();
         for (key, shared) in &self.clusters(&[]) {
-            let start = now.checked_sub(UNREACHED_TIME).unwrap_or(now);
-            let unreached = shared.connect_backoffs.unreached_since(start) as u32;
-            if let Some(it) = clusters
-                .get_mut(&**key)
-                .filter(|it| unreached < it.endpoints)
+            if let (Some(counts), Some(set)) =
+                (clusters.get_mut(&**key), shared.endpoint_set.newest())
             {
-                it.healthy = it.healthy.min(it.endpoints - unreached);
-            }
-        }
-        // An application that hangs may pass its probe, and fails no connect.
-        for (key, shared) in &self.clusters(&[]) {
-            if let Some(counts) = clusters.get_mut(&**key) {
-                let unresponsive = shared.attempts.unresponsive(now) as u32;
-                let responsive = counts.endpoints.saturating_sub(unresponsive);
-                counts.healthy = counts.healthy.min(responsive);
+                let evidence = EndpointEvidence::new(shared, &health);
+                subtract_failing(counts, &evidence, &set);
+                if counts.healthy < counts.endpoints.max(1) {
+                    let states = evidence.states(&set, None, EndpointState::is_down);
+                    down.insert(
+                        key.to_string(),
+                        Vec::from_iter(states.take(ENDPOINTS_LISTED_MAX)),
+                    );
+                }
             }
         }
         let used = BTreeSet::from_iter(flows.iter().filter_map(|it| it.cluster.as_deref()));
@@ -58,6 +42,8 @@ impl ProxyMetrics {
         let mut clusters = Vec::from_iter(clusters);
         clusters.sort_by_key(|it| it.1.healthy);
         clusters.truncate(LISTED_MAX);
+        let clusters = BTreeMap::from_iter(clusters);
+        down.retain(|key, states| clusters.contains_key(key) && !states.is_empty());
         let certificates = [
             ("Listener", self.certificates.listener_statuses()),
             ("Cluster", self.certificates.cluster_statuses()),
@@ -72,7 +58,8 @@ impl ProxyMetrics {
         });
         let mut symptoms = Symptoms {
             flows,
-            clusters: clusters.into_iter().collect(),
+            clusters,
+            down_endpoints: down,
             unusable_certificates: unusable.take(LISTED_MAX).collect(),
             ..Symptoms::default()
         };
@@ -96,4 +83,23 @@ impl ProxyMetrics {
         let counts = self.spans.counts();
         counts.failed + counts.dropped
     }
+}
+
+/// Takes the endpoints that fail their traffic out of `counts`, which go by probes and ejections.
+fn subtract_failing(counts: &mut Availability, evidence: &EndpointEvidence<'_>, set: &EndpointSet) {
+    // An unchecked endpoint that refuses connections is not available.
+    let is_avoided = |it: &EndpointState| {
+        it.is_backing_off && it.health == Health::Unknown && it.ejection.is_none()
+    };
+    let avoided = evidence.states(set, None, is_avoided).count();
+    counts.healthy = counts.healthy.saturating_sub(avoided as u32);
+    // Retries hide one such endpoint among several.
+    let unreached = evidence.unreached.len() as u32;
+    if unreached < counts.endpoints {
+        counts.healthy = counts.healthy.min(counts.endpoints - unreached);
+    }
+    // An application that hangs may pass its probe, and fails no connect.
+    let troubles = evidence.troubles.values();
+    let unresponsive = troubles.filter(|it| it.is_unresponsive).count() as u32;
+    counts.healthy = (counts.healthy).min(counts.endpoints.saturating_sub(unresponsive));
 }

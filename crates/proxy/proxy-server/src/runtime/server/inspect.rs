@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_health::HealthView;
+use mesh_report::cause::Cause;
 use proxy_balance::{Balancer, Eligible, PickContext, slow_start_share};
 use proxy_config::compiled::{Cluster, Endpoint, Labels};
 use proxy_inspect::explain::HashInput;
@@ -90,6 +91,18 @@ impl ProxyServer {
         let (_, ejection) = active.find(|(ejected, _)| *ejected == address)?;
         let remaining = Instant::from_std(ejection.until) - Instant::now();
         Some((ejection.kind.as_str(), remaining))
+    }
+
+    /// Why this node's probe of a Cluster's endpoint has failed, if it has.
+    pub fn probe_cause(&self, cluster: &Arc<str>, address: SocketAddr) -> Option<Cause> {
+        let shared = self.shared(cluster)?;
+        shared.dialer.probe_causes().get(cluster, address)
+    }
+
+    /// Why the latest failed attempt at the endpoint with this label failed.
+    pub fn attempt_cause(&self, cluster: &str, label: &str) -> Option<Cause> {
+        let troubles = self.shared(cluster)?.attempts.troubles(Instant::now());
+        troubles.get(label).map(|it| it.cause)
     }
 
     /// The time remaining in an endpoint's connect back-off, if any worker is avoiding it after a
