@@ -21,6 +21,8 @@ use store_client::CallChannel;
 use self::sequence::{Instance, Sequence, State};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The longest wait for a request that is repeated during a trial.
+const REPEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Restart the instances of a service, one at a time
 #[derive(Debug, clap::Args)]
@@ -30,8 +32,8 @@ Examples:
   skein restart shop/cart --retry
 
 Unhealthy instances go first. Before the next one stops, each must be healthy again, and its calls
-must fail no more often than before. Otherwise it returns to its previous release, and the command
-fails. No config changes.")]
+must neither hang nor fail more often than before. Otherwise it returns to its previous release,
+and the command fails. No config changes.")]
 pub struct RestartCommand {
     /// The service: NAME or NAMESPACE/NAME
     service: String,
@@ -41,7 +43,7 @@ pub struct RestartCommand {
     /// Try the latest Settings again, although they have failed
     #[arg(long)]
     retry: bool,
-    /// Keep a release even if its calls fail more often than before
+    /// Keep a release even if its calls hang, or fail more often than before
     #[arg(long)]
     skip_traffic_check: bool,
     /// Maximum time for each instance to restart and become healthy
@@ -122,6 +124,13 @@ impl RestartCommand {
             let poll = async {
                 let sent = match instance.state {
                     State::Pending => self.request(&instance.before, session).await,
+                    // The server adds the calls to the other instances, which are the trial's
+                    // control. Without them, all errors count against the release.
+                    State::Restarting if !self.skip_traffic_check => {
+                        let request = self.request(&instance.before, session);
+                        drop(tokio::time::timeout(REPEAT_TIMEOUT, request).await);
+                        Ok(())
+                    }
                     _ => Ok(()),
                 };
                 tokio::time::sleep(POLL_INTERVAL).await;

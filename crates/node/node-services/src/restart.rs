@@ -1,8 +1,9 @@
 //! Takes the requests of `skein restart`, which a server sends with a request for a report.
 
-use mesh_report::report::{Report, ReportRequest};
+use mesh_report::report::{Report, ReportRequest, Traffic};
 use node_mesh::reports::ReportPart;
 use proxy_config::compiled::ResourceName;
+use service_settings::deploy::CallCounts;
 
 use crate::settings::{LocalSettings, RestartRequest};
 
@@ -24,8 +25,19 @@ impl ReportPart for RestartPart {
             is_forced: restart.is_forced,
             retries: restart.retries,
             checks_traffic: !restart.skips_traffic_check,
-            author: (restart.author.as_deref().unwrap_or("an unknown user")).to_owned(),
+            author: restart.author.clone(),
+            calls: (restart.calls.iter())
+                .map(|(id, traffic)| (id.clone(), counts(traffic)))
+                .collect(),
         };
         report.restart = Some(self.0.request_restart(&service, &restart.id, request));
+    }
+}
+
+fn counts(traffic: &Traffic) -> CallCounts {
+    CallCounts {
+        started: traffic.requests,
+        responses: (traffic.outcomes.total()).saturating_sub(traffic.outcomes.abandoned),
+        errors: traffic.errors,
     }
 }

@@ -43,7 +43,7 @@ pub use clock::Now;
 pub use command::{Command, CommandError};
 pub use controller::Controller;
 pub use field::{Exercise, Field};
-pub use judge::deploy::CallLog;
+pub use judge::deploy::{CallLog, Control, Reading};
 pub use latency::Latency;
 pub use observation::{Checks, Ejection, Endpoints, Instance, InstanceState, Node, Report};
 pub use policy::{LowTraffic, Policy, Selector, StageRule, StageSize, Thresholds};

@@ -8,6 +8,7 @@ use control_api::service::restart_instance::Phase;
 use control_api::service::{CoordinateRequest, CoordinateResponse};
 use service_local::protocol::{Evidence, History, Settings, SettingsState};
 
+use crate::deploy::TRAFFIC_CHECK_TIME;
 use crate::member::{Member, RestartRequest};
 use crate::offer::Rules;
 use crate::permit::{REPORTED_MAX, has_failed};
@@ -194,6 +195,8 @@ impl Group {
             if is_forced || member.is_down(now) {
                 member.permit(self.response.is_stopped, now);
             }
+        } else {
+            member.set_service_calls(request.calls);
         }
         Ok(())
     }
@@ -257,8 +260,11 @@ impl Group {
         }
         let states = self.members.values().filter_map(|it| it.state.as_ref());
         let stop_time = states.map(|it| it.stop_time).fold(STOP_TIME, Duration::max);
-        let timeout =
-            stop_time.saturating_add(self.rules.start_timeout + self.rules.min_healthy_time);
+        let mut trial_time = self.rules.start_timeout + self.rules.min_healthy_time;
+        if self.members.values().any(Member::expects_verdict) {
+            trial_time += TRAFFIC_CHECK_TIME;
+        }
+        let timeout = stop_time.saturating_add(trial_time);
         CoordinateRequest {
             config_revision: self.config_revision,
             version: self.version.clone(),

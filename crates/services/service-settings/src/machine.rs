@@ -63,6 +63,8 @@ pub struct Machine {
     was_killed: bool,
     restarts: u32,
     restart_failure: Option<String>,
+    /// The release to return to after that failure has been deleted.
+    is_previous_lost: bool,
     /// The node's reason to give up the release, until the next poll.
     rejection: Option<String>,
     late_exit: Option<String>,
@@ -139,6 +141,7 @@ impl Machine {
             was_killed: false,
             restarts: 0,
             restart_failure: None,
+            is_previous_lost: false,
             rejection: None,
             late_exit: None,
         }
@@ -203,7 +206,7 @@ impl Machine {
             is_restarting,
             was_killed: self.was_killed,
             restarts: (!self.subject.is_container).then_some(self.restarts),
-            restart_failure: self.restart_failure.clone(),
+            restart_failure: self.describe_restart_failure(),
             late_exit: self.late_exit.clone(),
             undelivered: self.offer.undelivered.clone(),
             ..SettingsState::default()
@@ -385,6 +388,7 @@ impl Machine {
         self.restarts += u32::from(order.is_some());
         (self.is_permitted, self.late_exit) = (false, None);
         self.restart_failure.take_if(|_| order.is_some());
+        self.is_previous_lost &= order.is_none();
         self.stage = Stage::Stopping(Next {
             offer,
             release: self.next_release(),

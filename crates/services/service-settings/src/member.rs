@@ -1,5 +1,6 @@
 //! One command or container that takes Settings: what it was offered, and what it has reported.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,7 @@ use service_local::protocol::{
 };
 use tokio::sync::watch;
 
-use crate::deploy::{Deploy, Outcome, TrafficCheck};
+use crate::deploy::{CallCounts, Deploy, Outcome, TrafficCheck};
 use crate::permit::TEXT_BYTES_MAX;
 
 /// The instance of a new session counts as down only after this long, since it is yet to be probed.
@@ -33,7 +34,11 @@ pub struct RestartRequest {
     pub retries: bool,
     /// The calls to the new release must fail no more often than before.
     pub checks_traffic: bool,
-    pub author: String,
+    /// `None` from a server of 0.6.
+    pub author: Option<String>,
+    /// The calls to each instance of the Service, by its id. The request is repeated during the
+    /// trial, to keep them current.
+    pub calls: BTreeMap<String, CallCounts>,
 }
 
 /// What a session sends to its holder.
@@ -178,8 +183,26 @@ impl Member {
         (self.deploy.iter()).any(|it| it.awaits_verdict() && it.ordered_at <= started)
     }
 
+    /// Whether it has been asked for a restart whose calls are yet to be judged.
+    pub(crate) fn expects_verdict(&self) -> bool {
+        self.request.iter().any(|(it, _)| it.checks_traffic)
+            || (self.deploy.iter()).any(|it| it.traffic == TrafficCheck::Pending)
+    }
+
+    /// The calls to each instance of the Service, as `skein restart` has last reported them.
+    pub fn service_calls(&self) -> BTreeMap<String, CallCounts> {
+        (self.deploy.as_ref()).map_or_else(BTreeMap::new, |it| it.calls.clone())
+    }
+
+    pub(crate) fn set_service_calls(&mut self, calls: BTreeMap<String, CallCounts>) {
+        if let Some(deploy) = &mut self.deploy {
+            deploy.calls = calls;
+        }
+    }
+
     pub fn set_verdict(&mut self, result: Result<(), String>) {
         if let Some(deploy) = self.deploy.as_mut().filter(|it| it.awaits_verdict()) {
+            let result = result.map_err(|reason| deploy.explain(reason));
             let verdict = Verdict {
                 restarts: deploy.restarts,
                 failure: result.clone().err(),

@@ -167,10 +167,10 @@ fn judge(before: &SettingsRow, row: &SettingsRow, retries: bool) -> (State, Stri
         return (State::Failed, warning);
     }
     if let (Some(false), Some(cause)) = (now.passed_traffic_check, &now.restart_failure) {
-        let remedy = "fix the release, or keep it with --skip-traffic-check";
+        let remedy = "fix the cause, or restart with --skip-traffic-check";
         return (
             State::Failed,
-            format!("{name} failed with its new release ({cause}); {remedy}"),
+            format!("{name} failed its traffic check ({cause}); {remedy}"),
         );
     }
     let has_result = has_ended || now.restart_failure != old.restart_failure;

@@ -49,14 +49,14 @@ impl Releases {
 
     /// A previous release that has been deleted gives way to the current one.
     pub(super) fn find(&self, release: Release) -> io::Result<Option<PathBuf>> {
-        let exists = self
-            .previous
-            .as_ref()
-            .map_or_else(|| std::env::current_dir().is_ok(), |it| it.is_dir());
         match release {
-            Release::Previous if exists => Ok(self.previous.clone()),
+            Release::Previous if !self.is_previous_deleted() => Ok(self.previous.clone()),
             _ => resolve(self.path.as_deref()),
         }
+    }
+
+    pub(super) fn is_previous_deleted(&self) -> bool {
+        (self.previous.as_ref()).map_or_else(|| std::env::current_dir().is_err(), |it| !it.is_dir())
     }
 }
 

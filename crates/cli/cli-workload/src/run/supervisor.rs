@@ -488,6 +488,7 @@ impl<'a> Supervisor<'a> {
     }
 
     fn report_settings(&mut self) {
+        (self.settings.machine).check_previous_release(|| self.releases.is_previous_deleted());
         if let Some(news) = self.settings.report(&mut self.progress.session) {
             self.progress.note(news);
         }

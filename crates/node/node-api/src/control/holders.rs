@@ -1,11 +1,12 @@
 //! `skein.report.v1.Holders`: authorizes a request of `skein restart`, and passes it to a node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use control_api::report::holders_server::Holders;
 use control_api::report::{RestartRequest, RestartResponse};
-use mesh_report::report::{ReportRequest, Restart};
+use mesh_report::report::{ReportRequest, Restart, Traffic};
 use model::{CONFIG_PREFIX, NodeName};
 use node_config::history::{Access, Author};
 use node_mesh::reports::Reporters;
@@ -18,6 +19,8 @@ use tonic::{Request, Response, Status};
 
 /// How long a node keeps a request.
 const REQUEST_LIFETIME: Duration = Duration::from_secs(10);
+/// A node that does not report must not delay a restart for longer.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most requests that are remembered. Each repetition of a further one is audited.
 const RECENT_MAX: usize = 1024;
 /// The size of a holder's id.
@@ -46,8 +49,29 @@ impl HolderService {
         }
     }
 
+    /// The calls to each instance of `service`, since an agent cannot ask other nodes for them.
+    async fn survey(&self, service: &ResourceId) -> BTreeMap<String, Traffic> {
+        let request = ReportRequest {
+            instances: true,
+            ..ReportRequest::default()
+        };
+        let fetching = tokio::time::timeout(SURVEY_TIMEOUT, self.reporters.all(&request));
+        let reports = fetching.await.unwrap_or_default().reports.into_values();
+        let (name, mut all) = (service.name.to_string(), BTreeMap::<_, Traffic>::new());
+        for (id, counters) in reports
+            .filter_map(|it| it.instances)
+            .flat_map(|it| it.served)
+        {
+            for call in counters.calls.iter().filter(|it| *it.service == *name) {
+                all.entry(id.clone()).or_default().add(&call.traffic);
+            }
+        }
+        all
+    }
+
     async fn send(
         &self,
+        service: &ResourceId,
         node: NodeName,
         request: &RestartRequest,
         author: &Author,
@@ -60,6 +84,7 @@ impl HolderService {
             retries: request.retry,
             skips_traffic_check: request.skip_traffic_check,
             author: Some(author.to_string()),
+            calls: self.survey(service).await,
         };
         let request = ReportRequest {
             restart: Some(Box::new(restart)),
@@ -119,7 +144,7 @@ impl Holders for HolderService {
         // Linearizable, because no later check follows.
         let image = self.server.linearizable_image(deadline).await?;
         Access::new(&image, &caller).check_control("a restart", &service.key())?;
-        Box::pin(self.send(node, &request, &author)).await?;
+        Box::pin(self.send(&service, node, &request, &author)).await?;
         let repeated = self.remember(caller, request);
         Ok(Response::new(RestartResponse { repeated }))
     }

@@ -127,7 +127,11 @@ impl Hosting<'_> {
         let Some(Hosted { instance, .. }) = &hosted else {
             return self.peer.send(NodeMessage::Drained).await;
         };
-        drain.withdraw(instance).await;
+        if trial.has_hung() {
+            instance.withdraw().await;
+        } else {
+            drain.withdraw(instance).await;
+        }
         self.peer.send(NodeMessage::Drained).await;
         Drain::close_streams(instance).await;
     }

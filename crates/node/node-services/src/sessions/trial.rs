@@ -1,11 +1,17 @@
 //! Follows the calls to each start of a command, and judges the start that is a deploy.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use rollout::CallLog;
+use mesh_report::report::LATENCY_BOUNDS_MICROS;
+use rollout::{CallLog, Control, Reading};
+use service_settings::deploy::CallCounts;
 
 use crate::instances::LocalInstance;
 use crate::settings::Subscription;
+
+/// A request that takes longer may be a long poll.
+const SLOW_MICROS: u64 = 5_000_000;
 
 /// The calls to the running command, and to the one before it.
 pub(super) struct Trial {
@@ -17,6 +23,9 @@ pub(super) struct Trial {
     pub(super) is_service_up: bool,
     /// `None` if the Service was down, so that no release can be worse.
     before: Option<CallLog>,
+    /// The last counters of the Service's other instances, by id.
+    others: BTreeMap<String, CallCounts>,
+    control: Control,
     is_rejected: bool,
     /// It replaces a rejected release, and has the baseline of that one.
     is_fallback: bool,
@@ -30,6 +39,8 @@ impl Trial {
             listed_ms: None,
             is_service_up: false,
             before: None,
+            others: BTreeMap::new(),
+            control: Control::default(),
             is_rejected: false,
             is_fallback: false,
         }
@@ -54,29 +65,59 @@ impl Trial {
     /// Returns whether one is still awaited.
     pub(super) fn advance(&mut self, instance: &LocalInstance, settings: &Subscription) -> bool {
         let now_ms = millis(self.started.elapsed());
-        let (mut finished, mut errors) = (0, 0);
-        for hosted in instance.calls() {
-            let traffic = hosted.traffic();
-            finished += traffic.requests.saturating_sub(hosted.in_flight());
-            errors += traffic.errors;
-        }
-        self.calls.record(finished, errors, now_ms);
+        self.calls.record(read(instance), now_ms);
         let listed_ms = *self.listed_ms.get_or_insert(now_ms);
         let Some(time) = settings.trial_time(self.started) else {
             return false;
         };
+        let mut others = settings.service_calls();
+        others.remove(&*instance.id());
+        self.add_control(others);
         let verdict = self.judge(listed_ms.saturating_add(millis(time)));
         verdict.map(|it| settings.set_verdict(it)).is_none()
     }
 
+    /// Whether the release was rejected while it responded to nothing, so that no call will finish.
+    pub(super) fn has_hung(&self) -> bool {
+        self.is_rejected && self.calls.is_stalled()
+    }
+
+    fn add_control(&mut self, others: BTreeMap<String, CallCounts>) {
+        for (id, now) in others {
+            let last = self.others.insert(id, now).unwrap_or(now);
+            self.control.started += now.started.saturating_sub(last.started);
+            self.control.responses += now.responses.saturating_sub(last.responses);
+            self.control.errors += now.errors.saturating_sub(last.errors);
+        }
+    }
+
     fn judge(&mut self, end_ms: u64) -> Option<Result<(), String>> {
         let verdict = match &self.before {
-            Some(before) => self.calls.judge(before, end_ms)?,
+            Some(before) => self.calls.judge(before, self.control, end_ms)?,
             None => Ok(()),
         };
         self.is_rejected = verdict.is_err();
         Some(verdict)
     }
+}
+
+fn read(instance: &LocalInstance) -> Reading {
+    let (mut sum, now) = (Reading::default(), Instant::now());
+    let first_slow = LATENCY_BOUNDS_MICROS.partition_point(|it| *it <= SLOW_MICROS);
+    for hosted in instance.calls() {
+        let traffic = hosted.traffic();
+        let (outcomes, latency) = (traffic.outcomes, traffic.latency);
+        sum.finished += traffic.requests.saturating_sub(hosted.in_flight());
+        sum.errors += traffic.errors;
+        // A tunnel has no latency, and a request gets its latency just before its outcome.
+        let ended = latency.count().min(outcomes.total());
+        sum.responses += ended.saturating_sub(outcomes.abandoned);
+        sum.abandoned += outcomes.abandoned;
+        sum.slow += latency.0[first_slow..].iter().sum::<u64>();
+        sum.waiting += hosted.waiting();
+        sum.longest_wait_ms = sum.longest_wait_ms.max(millis(hosted.longest_wait(now)));
+    }
+    sum
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -93,7 +134,13 @@ mod tests {
     fn serve(mut trial: Trial, errors: u64) -> Trial {
         (trial.listed_ms, trial.is_service_up) = (Some(0), true);
         for second in 1..=TRIAL_MS / 1000 {
-            (trial.calls).record(100 * second, errors * second, 1000 * second);
+            let reading = Reading {
+                finished: 100 * second,
+                errors: errors * second,
+                responses: 100 * second,
+                ..Reading::default()
+            };
+            trial.calls.record(reading, 1000 * second);
         }
         trial
     }

@@ -36,9 +36,11 @@ impl ReportPart for LocalSettings {
                 has_exited: member.ended.is_some(),
                 listen: Some(member.listen.clone()).filter(|it| !it.is_empty()),
                 restarts: own.restarts,
-                restart_failure: own
-                    .restart_failure
-                    .or_else(|| member.verdict()?.clone().err()),
+                // The holder adds whether it can undo the release. One of 0.6 takes no verdict.
+                restart_failure: own.restart_failure.or_else(|| {
+                    let verdict = member.verdict().filter(|_| !own.is_restarting)?;
+                    verdict.clone().err()
+                }),
                 passed_traffic_check: member.verdict().map(Result::is_ok),
                 late_exit: own.late_exit,
                 release: own.release,

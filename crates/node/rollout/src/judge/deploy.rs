@@ -1,116 +1,164 @@
-//! Judges the release that `skein restart` has started on one instance, by the calls that fail.
+//! Judges the release that `skein restart` has started on one instance, by the calls that fail or
+//! get no response.
 //!
-//! Only errors count, because a release may well change its redirects, its 4xx or its speed.
+//! Nothing else counts, because a release may well change its redirects, its 4xx or its speed.
 
-use std::collections::VecDeque;
+mod series;
+mod waits;
 
+use self::series::Series;
+use self::waits::{Hang, Waits};
 use super::finding::Severity;
-use super::statistics::{LIKELY, Test};
-use crate::history::BURST_MS;
+use super::statistics::Test;
 use crate::policy::{Thresholds, fraction};
 use crate::rate::Rate;
 use crate::text::percent;
 
-/// A baseline has this many seconds with calls, so that of a quiet instance reaches further back.
-const SECONDS_MAX: usize = 60;
-const BURST_SECONDS: u64 = BURST_MS / 1000;
 /// How long errors that may be chance extend a trial.
 const EXTENSION_MS: u64 = 10_000;
+/// The same while the only call has failed, or the other instances fail too.
+const LONG_EXTENSION_MS: u64 = 30_000;
+/// Nothing extends a trial further.
+const EXTENSION_MAX_MS: u64 = 120_000;
+/// The tolerated rise in the share of abandoned calls, which also depends on the clients.
+const ABANDONED_MARGIN: f64 = 0.1;
+const SHARED: &str = "; the other instances fail too, so the cause may be a dependency";
 
-/// The calls that one start of an instance has finished.
+/// An instance's counters since its start.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Reading {
+    /// The calls that have ended, in any way.
+    pub finished: u64,
+    /// Those that have failed.
+    pub errors: u64,
+    /// The requests that have ended with a response. Tunnels are not among them.
+    pub responses: u64,
+    /// The requests whose client gave up before a response.
+    pub abandoned: u64,
+    /// The requests that ended after more than a few seconds.
+    pub slow: u64,
+    /// The requests that now wait for a response.
+    pub waiting: u64,
+    /// The longest of those waits.
+    pub longest_wait_ms: u64,
+}
+
+/// The calls to the Service's other instances during a trial.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Control {
+    /// All of them, including those in flight.
+    pub started: u64,
+    /// Those that have ended with a response.
+    pub responses: u64,
+    /// Those that have failed.
+    pub errors: u64,
+}
+
+/// The calls to one start of an instance.
 #[derive(Debug, Clone, Default)]
 pub struct CallLog {
-    total: Rate,
-    /// The last seconds that had calls, oldest first.
-    seconds: VecDeque<Second>,
-    /// The burst with the most errors.
-    worst: Rate,
+    errors: Series,
+    abandoned: Series,
+    waits: Waits,
     now_ms: u64,
 }
 
-#[derive(Debug, Clone, Copy)]
-struct Second {
-    number: u64,
-    calls: Rate,
+/// What one test shows so far.
+enum TestResult {
+    Passed,
+    Pending,
+    Failed(String),
 }
 
 impl CallLog {
     /// Takes a reading of the instance's counters, at least once a second.
-    pub fn record(&mut self, finished: u64, errors: u64, now_ms: u64) {
-        // The two counters are not read at the same moment.
-        let bad = (errors as f64 - self.total.bad).max(0.0);
-        let total = (finished as f64 - self.total.total).max(bad);
-        let (calls, number) = (Rate { bad, total }, now_ms / 1000);
-        (self.total, self.now_ms) = (self.total + calls, now_ms);
-        match self.seconds.back_mut() {
-            Some(last) if last.number == number => last.calls = last.calls + calls,
-            _ if total > 0.0 => self.seconds.push_back(Second { number, calls }),
-            _ => {}
-        }
-        if self.seconds.len() > SECONDS_MAX {
-            self.seconds.pop_front();
-        }
-        let latest = self.burst_until(number);
-        if latest.bad > self.worst.bad {
-            self.worst = latest;
-        }
+    pub fn record(&mut self, reading: Reading, now_ms: u64) {
+        let (finished, abandoned) = (reading.finished, reading.abandoned);
+        (self.errors).record(finished.saturating_sub(abandoned), reading.errors, now_ms);
+        self.abandoned.record(finished, abandoned, now_ms);
+        self.waits.record(reading, now_ms);
+        self.now_ms = now_ms;
     }
 
     /// The verdict on this start, or `None` while it needs more time. `before` is the previous
     /// start, and the trial lasts at least until `end_ms` unless it fails.
-    pub fn judge(&self, before: &Self, end_ms: u64) -> Option<Result<(), String>> {
-        let test = Test {
-            staged: self.total,
-            sustained: self.total - self.worst,
-            latest: self.burst_until(self.now_ms / 1000),
-            margin: fraction(Thresholds::default().errors),
-            tests: 1,
-            ..before.baseline()
-        };
-        let is_overdue = self.now_ms >= end_ms.saturating_add(EXTENSION_MS);
-        match test.run() {
-            Some(Severity::Doubt | Severity::Hint) if !is_overdue => None,
-            Some(Severity::Doubt | Severity::Failure) => Some(Err(reason(&test))),
-            _ => (self.now_ms >= end_ms).then_some(Ok(())),
+    pub fn judge(&self, before: &Self, others: Control, end_ms: u64) -> Option<Result<(), String>> {
+        let extended_ms = self.now_ms.saturating_sub(end_ms);
+        let interval_ms = before.abandoned.sparse_interval_ms().unwrap_or(0);
+        let run = |test: Test, verb| run(&test, verb, extended_ms, interval_ms);
+        let unanswered = others.started.saturating_sub(others.responses);
+        let unanswered = Rate::new(unanswered, others.started);
+        let margin = fraction(Thresholds::default().errors);
+        let errors = Rate::new(others.errors, others.responses);
+        let mut findings = vec![
+            run(self.errors.test(&before.errors, errors, margin), "failed"),
+            self.judge_waits(before, unanswered.bad > 1.0 && unanswered.share() > 0.5),
+        ];
+        if before.waits.is_prompt() {
+            let test = (self.abandoned).test(&before.abandoned, unanswered, ABANDONED_MARGIN);
+            findings.push(run(test, "got no response"));
         }
+        // Sparse traffic may not have reached the release yet.
+        let mut is_pending = self.abandoned.total.total == 0.0 && extended_ms < 3 * interval_ms;
+        for finding in findings {
+            match finding {
+                TestResult::Failed(reason) => return Some(Err(reason)),
+                TestResult::Pending => is_pending |= extended_ms < EXTENSION_MAX_MS,
+                TestResult::Passed => {}
+            }
+        }
+        (self.now_ms >= end_ms && !is_pending).then_some(Ok(()))
     }
 
-    /// The part of a test that describes this start as the reference.
-    fn baseline(&self) -> Test {
-        let calls = || self.seconds.iter().map(|it| it.calls);
-        let all: Rate = calls().sum();
-        let last = self.burst_until(self.seconds.back().map_or(0, |it| it.number));
-        // An outage that has just begun is what the release must be compared with.
-        let (before, burst) = if last.excess(all - last, 0.0) >= LIKELY {
-            (last, 0.0)
-        } else {
-            let deviations = calls().map(|it| (it.bad - all.share() * it.total).powi(2));
-            let dispersion = deviations.sum::<f64>() / all.bad.max(1.0);
-            (all, (dispersion - 1.0).max(0.0))
-        };
-        Test {
-            before,
-            prior: before.share(),
-            burst,
-            ..Test::default()
-        }
+    /// Whether requests wait, and none has got a response for a while.
+    pub fn is_stalled(&self) -> bool {
+        self.waits.is_stalled()
     }
 
-    fn burst_until(&self, second: u64) -> Rate {
-        let recent = self.seconds.iter().rev();
-        let recent = recent.take_while(|it| it.number + BURST_SECONDS > second);
-        recent.map(|it| it.calls).sum()
+    fn judge_waits(&self, before: &Self, is_shared: bool) -> TestResult {
+        match self.waits.judge(&before.waits, is_shared) {
+            Hang::No => TestResult::Passed,
+            Hang::Possible => TestResult::Pending,
+            Hang::Yes => {
+                let cause = if is_shared { SHARED } else { "" };
+                TestResult::Failed(self.waits.describe(&before.waits) + cause)
+            }
+        }
     }
 }
 
-fn reason(Test { staged, before, .. }: &Test) -> String {
-    let against = if before.total > 0.0 {
-        format!(", against {} before", percent(before.share()))
+/// `interval_ms` is the time between calls if they are sparse, and otherwise 0.
+fn run(test: &Test, verb: &str, extended_ms: u64, interval_ms: u64) -> TestResult {
+    let Test { staged, before, .. } = *test;
+    let (is_shared, is_single) = (test.unchanged.total > 0.0, staged.bad < 2.0);
+    let severity = test.run();
+    let limit_ms = if is_shared || staged.total < 2.0 {
+        LONG_EXTENSION_MS.max(4 * interval_ms)
     } else {
-        String::new()
+        EXTENSION_MS
     };
-    format!("{} of {} calls failed{against}", staged.bad, staged.total)
+    match severity {
+        Some(Severity::Doubt | Severity::Hint) if extended_ms < limit_ms => TestResult::Pending,
+        // One failure is never proof.
+        Some(Severity::Doubt | Severity::Failure) if !is_single => {
+            let against = if before.total > 0.0 {
+                format!(", against {} before", percent(before.share()))
+            } else {
+                String::new()
+            };
+            let (bad, total, cause) = (
+                staged.bad,
+                staged.total,
+                if is_shared { SHARED } else { "" },
+            );
+            TestResult::Failed(format!("{bad} of {total} calls {verb}{against}{cause}"))
+        }
+        _ => TestResult::Passed,
+    }
 }
+
+#[cfg(test)]
+mod simulation;
 
 #[cfg(test)]
 mod tests {
@@ -139,7 +187,13 @@ mod tests {
                 self.errors += u64::from(fails(self.calls, now_ms));
                 self.calls += 1;
             }
-            self.log.record(self.calls, self.errors, now_ms);
+            let reading = Reading {
+                finished: self.calls,
+                errors: self.errors,
+                responses: self.calls,
+                ..Reading::default()
+            };
+            self.log.record(reading, now_ms);
         }
     }
 
@@ -158,7 +212,7 @@ mod tests {
         }
         loop {
             new.step(&mut new_fails);
-            if let Some(verdict) = new.log.judge(&old.log, TRIAL_MS) {
+            if let Some(verdict) = new.log.judge(&old.log, Control::default(), TRIAL_MS) {
                 return (verdict.is_ok(), new.log.now_ms);
             }
             assert!(new.log.now_ms < TRIAL_MS + EXTENSION_MS);

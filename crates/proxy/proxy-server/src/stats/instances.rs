@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
+use std::time::{Duration, Instant};
 
 use mesh_report::report::{Counters, Traffic};
 use parking_lot::{Mutex, MutexGuard};
@@ -44,10 +45,23 @@ pub(crate) struct InstanceState {
     streams: AtomicU64,
     /// The calls in flight of [`CallKind::Tunnel`].
     tunnels: AtomicU64,
+    waiting: WaitingCalls,
     ending_streams: Notify,
     is_closed: AtomicBool,
     is_failing: AtomicBool,
     closing: Notify,
+}
+
+/// The calls in flight of [`CallKind::Waiting`], in two cohorts.
+///
+/// A reader closes the open cohort whenever the other one is empty. It thus learns how long a call
+/// has waited, without a timestamp or a lock for each call.
+#[derive(Debug, Default)]
+struct WaitingCalls {
+    cohorts: [AtomicU64; 2],
+    /// The index of the cohort that calls join.
+    open: AtomicUsize,
+    closed_at: Mutex<Option<Instant>>,
 }
 
 /// Whether a call ends by itself.
@@ -55,6 +69,8 @@ pub(crate) struct InstanceState {
 pub(crate) enum CallKind {
     /// It does, as far as is known.
     Request,
+    /// A request for whose response the client is waiting.
+    Waiting,
     /// An event stream or a gRPC stream, which may or may not.
     Stream,
     /// An upgraded or TCP connection, which stays open even while it is idle.
@@ -66,6 +82,8 @@ pub(crate) enum CallKind {
 pub(crate) struct CallGuard<'a> {
     instance: &'a InstanceState,
     kind: CallKind,
+    /// Its index in [`WaitingCalls::cohorts`], while it waits.
+    cohort: usize,
 }
 
 /// By service and instance id.
@@ -84,6 +102,7 @@ impl HostedInstances {
             finished: AtomicU64::new(0),
             streams: AtomicU64::new(0),
             tunnels: AtomicU64::new(0),
+            waiting: WaitingCalls::default(),
             ending_streams: Notify::new(),
             is_closed: AtomicBool::new(false),
             is_failing: AtomicBool::new(false),
@@ -153,6 +172,25 @@ impl HostedInstance {
         self.state.tunnels.load(Ordering::SeqCst) > 0
     }
 
+    /// The number of requests that wait for a response.
+    pub fn waiting(&self) -> u64 {
+        let cohorts = self.state.waiting.cohorts.iter();
+        cohorts.map(|it| it.load(Ordering::SeqCst)).sum()
+    }
+
+    /// A time for which some request has waited at least. It is measured between the calls of this
+    /// method, which must therefore be regular.
+    pub fn longest_wait(&self, now: Instant) -> Duration {
+        let waiting = &self.state.waiting;
+        let mut closed_at = waiting.closed_at.lock();
+        let closed = 1 - waiting.open.load(Ordering::SeqCst);
+        if waiting.cohorts[closed].load(Ordering::SeqCst) == 0 {
+            waiting.open.store(closed, Ordering::SeqCst);
+            *closed_at = Some(now);
+        }
+        closed_at.map_or(Duration::ZERO, |it| now.duration_since(it))
+    }
+
     /// The calls of all callers, including those in flight.
     pub fn traffic(&self) -> Traffic {
         let mut sum = Traffic::default();
@@ -197,6 +235,7 @@ impl InstanceState {
         let guard = CallGuard {
             instance: self,
             kind: CallKind::Request,
+            cohort: 0,
         };
         (!self.is_closed()).then_some(guard)
     }
@@ -242,7 +281,7 @@ impl CallGuard<'_> {
                 return Poll::Ready(Some(output));
             }
             self.set_kind(kind());
-            if self.kind != CallKind::Request && may_end {
+            if matches!(self.kind, CallKind::Stream | CallKind::Tunnel) && may_end {
                 ending.as_mut().poll(cx).map(|()| None)
             } else {
                 Poll::Pending
@@ -256,8 +295,12 @@ impl CallGuard<'_> {
         if previous == kind {
             return;
         }
+        if kind == CallKind::Waiting {
+            self.cohort = self.instance.waiting.open.load(Ordering::SeqCst);
+        }
         let counter = |kind| match kind {
             CallKind::Request => None,
+            CallKind::Waiting => Some(&self.instance.waiting.cohorts[self.cohort]),
             CallKind::Stream => Some(&self.instance.streams),
             CallKind::Tunnel => Some(&self.instance.tunnels),
         };
@@ -304,6 +347,33 @@ mod tests {
         assert_eq!(instance.in_flight(), 1);
         drop(call);
         assert_eq!(instance.in_flight(), 0);
+    }
+
+    #[test]
+    fn the_longest_wait_is_that_of_one_call_however_calls_overlap() {
+        let table = HostedInstances::default();
+        let instance = table.add(api(), "a", ([127, 0, 0, 1], 1).into());
+        let (state, start) = (table.find(api(), "a").unwrap(), Instant::now());
+        let wait = || {
+            let mut call = state.start_call().unwrap();
+            call.set_kind(CallKind::Waiting);
+            call
+        };
+        let longest = |second| instance.longest_wait(start + Duration::from_secs(second));
+        let mut short = wait();
+        for second in 0..10 {
+            assert_eq!(longest(second), Duration::ZERO);
+            drop(std::mem::replace(&mut short, wait()));
+        }
+        let mut stuck = wait();
+        for second in 10..20 {
+            assert_eq!(longest(second).as_secs(), second - 10);
+            drop(std::mem::replace(&mut short, wait()));
+        }
+        assert_eq!(instance.waiting(), 2);
+        stuck.set_kind(CallKind::Stream);
+        drop(short);
+        assert_eq!((instance.waiting(), longest(20)), (0, Duration::ZERO));
     }
 
     #[test]

@@ -18,6 +18,8 @@ use crate::offer::{Loaded, Offer};
 const ATTEMPTS_MAX: u32 = 3;
 const BACK_OFF_MIN: Duration = Duration::from_millis(500);
 const BACK_OFF_MAX: Duration = Duration::from_secs(30);
+const PREVIOUS_LOST: &str = "; the directory of the previous release has been deleted, so the \
+    instance keeps the one that failed until you link another and run `skein restart`";
 
 impl Machine {
     /// The command has ended unasked, or did not start. Returns whether to start it again.
@@ -72,6 +74,25 @@ impl Machine {
             probation.awaits_verdict = false;
             self.rejection.clone_from(&verdict.failure);
         }
+    }
+
+    /// Calls `is_deleted` if the command is about to return to its previous release.
+    pub fn check_previous_release(&mut self, is_deleted: impl FnOnce() -> bool) {
+        if self.is_stopping() && self.restart_failure.is_some() && !self.is_previous_lost {
+            self.is_previous_lost = is_deleted();
+        }
+    }
+
+    pub(super) fn describe_restart_failure(&self) -> Option<String> {
+        let reason = self.restart_failure.clone()?;
+        Some(
+            reason
+                + if self.is_previous_lost {
+                    PREVIOUS_LOST
+                } else {
+                    ""
+                },
+        )
     }
 
     /// How long a command that has stopped waits for its start. A fix ends the wait.
@@ -216,8 +237,10 @@ impl Machine {
             self.restart_failure = Some(reason.to_owned());
         }
         let mut offer = self.loaded.source.clone();
-        if !(is_deployment && probation.keeps_version) {
-            offer = self.history.before(offer.version())?.clone();
+        let earlier = self.history.before(offer.version()).cloned();
+        // Without earlier Settings, a deploy can still undo its release.
+        if !is_deployment || (!probation.keeps_version && earlier.is_some()) {
+            offer = earlier?;
             // A newer offer is not to blame for what the command has loaded.
             if self.has_offer() {
                 self.history.failure = Some(reason.to_owned());

@@ -400,6 +400,38 @@ fn a_rejected_release_gives_way_to_the_previous_one_once() {
 }
 
 #[test]
+fn a_deploy_with_settings_that_have_no_predecessor_is_undone_and_its_trial_ends() {
+    for has_exited in [false, true] {
+        let Model {
+            mut machine, now, ..
+        } = Model::new(true, false);
+        machine.offer(offer(1));
+        machine.order(RestartOrder {
+            restarts: 0,
+            takes_offer: true,
+            awaits_verdict: true,
+        });
+        assert_eq!(machine.poll(now, |_| true), Some(Action::Restart));
+        assert_eq!(machine.start(now), Release::Current);
+        let now = now + Duration::from_secs(60);
+        if has_exited {
+            assert!(machine.exited(false, String::new(), now));
+        } else {
+            assert_eq!(machine.poll(now, |_| true), Some(Action::Restart));
+        }
+        assert_eq!(machine.start(now), Release::Previous);
+        machine.set_health(Some(true), now);
+        assert_eq!(machine.poll(now + Duration::from_secs(5), |_| true), None);
+        let state = machine.state();
+        assert!(machine.is_release_proven() && state.restart_failure.is_some());
+        assert_eq!(
+            (state.phase, state.is_restarting),
+            (SettingsPhase::Current, false)
+        );
+    }
+}
+
+#[test]
 fn a_trial_ends_after_a_good_verdict_or_the_loss_of_the_session() {
     for has_verdict in [true, false] {
         let (mut machine, now) = awaiting_verdict();

@@ -1,12 +1,13 @@
 //! One session's reports about its command.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use mesh_report::event::{Event, EventKind};
 use mesh_report::view::Severity;
 use proxy_config::compiled::ResourceName;
 use service_local::protocol::{SettingsPhase, SettingsState};
-use service_settings::deploy::Outcome;
+use service_settings::deploy::{CallCounts, Outcome};
 use service_settings::group::Group;
 use service_settings::member::{Condition, Member, Offer};
 use tokio::sync::watch;
@@ -49,6 +50,13 @@ impl Subscription {
         member
             .awaits_verdict(started)
             .then(|| group.min_healthy_time())
+    }
+
+    /// The calls to each instance of the Service, by its id.
+    pub(crate) fn service_calls(&self) -> BTreeMap<String, CallCounts> {
+        let groups = self.settings.groups();
+        let member = (groups.get(&self.service)).and_then(|it| it.members.get(&self.key));
+        member.map_or_else(BTreeMap::new, Member::service_calls)
     }
 
     pub(crate) fn set_verdict(&self, result: Result<(), String>) {
@@ -123,7 +131,8 @@ impl Subscription {
     }
 
     fn record_deploy(&self, id: &str, outcome: Outcome) {
-        let (shared, author) = (&self.settings.0, outcome.author);
+        let shared = &self.settings.0;
+        let author = outcome.author.as_deref().unwrap_or("an unknown user");
         let release = outcome.release.as_deref().unwrap_or("a release");
         let text = format!("{author} deployed {release} on {} ({id})", shared.node.name);
         let event = |text| Event::new(EventKind::Deploy, &self.service, text);

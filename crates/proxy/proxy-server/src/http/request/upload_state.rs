@@ -81,8 +81,10 @@ impl UploadState {
             CallKind::Tunnel
         } else if may_be_endless {
             CallKind::Stream
-        } else {
+        } else if self.progress.has_response_data.get() || self.awaits_client() {
             CallKind::Request
+        } else {
+            CallKind::Waiting
         }
     }
 
