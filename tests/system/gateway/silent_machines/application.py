@@ -3,6 +3,7 @@
 
 It prints the `id` of each request when the head arrives. SIGUSR1 makes it send `wake` on all its streams.
 A working directory with a file `status` is a release: its pages have that status, and name the directory.
+With the status 0, they never respond.
 """
 
 import asyncio
@@ -39,7 +40,7 @@ async def hold(reader: asyncio.StreamReader, send: Callable[[str], None], ticks:
 async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     line, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
     headers = {name.lower(): value for name, _, value in (it.partition(": ") for it in lines)}
-    _, target, _ = line.split()
+    method, target, _ = line.split()
     path, _, query = target.partition("?")
     options = dict(parse_qsl(query))
     if "id" in options:
@@ -58,7 +59,11 @@ async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
         await reader.readexactly(int(headers.get("content-length", 0)))
         status, body = (STATUS_FILE.read_text(), f"{NAME} {Path.cwd().name}") if STATUS_FILE.exists() else ("200", NAME)
         status = HEALTH_STATUS if path == "/healthz" else status
-        writer.write(f"HTTP/1.1 {status} Status\r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())
+        if status == "0":
+            await reader.read()
+            return
+        head = f"HTTP/1.1 {status} Status\r\ncontent-length: {len(body)}\r\nx-body: {body}\r\n\r\n"
+        writer.write((head + body * (method != "HEAD")).encode())
 
 
 async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

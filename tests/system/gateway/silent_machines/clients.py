@@ -38,6 +38,7 @@ class Exchange:
     start: float = field(default_factory=time.monotonic)
     end: float = math.inf
     status: int = 0
+    # For a HEAD, the header in which the application repeats its body.
     body: bytes = b""
     arrivals: list[float] = field(default_factory=list)
     error: str = ""
@@ -121,6 +122,9 @@ async def http1(
     writer.write(f"{method} {target} HTTP/1.1\r\nhost: site.test\r\n{headers}\r\n".encode() + body)
     head = await reader.readuntil(b"\r\n\r\n")
     it.status = int(head.split()[1])
+    if method == "HEAD":
+        it.receive(found[1] if (found := re.search(rb"(?i)x-body: ([^\r]*)", head)) else b"")
+        return
     if length := re.search(rb"(?i)content-length: (\d+)", head):
         it.receive(await reader.readexactly(int(length[1])))
         return
@@ -150,6 +154,7 @@ async def http2(
         for event in connection.receive_data(data):
             if isinstance(event, h2.events.ResponseReceived):
                 it.status = int(dict(event.headers)[b":status"])
+                it.receive(dict(event.headers).get(b"x-body", b"") if method == "HEAD" else b"")
             elif isinstance(event, h2.events.DataReceived):
                 it.receive(event.data)
             elif isinstance(event, h2.events.StreamReset):

@@ -1,12 +1,14 @@
 """The trials and the table that compare what each failure costs with Skein and with HAProxy."""
 
 import math
+from collections.abc import Collection
 from dataclasses import replace
 
 from clients import Exchange
+from operations import SETTLES_WITHIN
 from scenario import Scenario
 from trial import Record
-from verdict import delay, repeated
+from verdict import WAITED, delay, repeated
 
 COLUMNS = ("Skein, defaults", "Skein with a `probe`", "HAProxy, tuned")
 FAULTS = (
@@ -18,8 +20,18 @@ FAULTS = (
     Scenario("stall", 40),
     Scenario("hang", 90, outlier=True),
     Scenario("restart", 2, 1, route="patient"),
+    Scenario("move", 2, 1),
+    Scenario("deploy", 0, upstream="service"),
+    Scenario("deploy", 0, upstream="service", release="broken"),
+    Scenario("deploy", 0, upstream="service", release="hangs"),
+    Scenario("remove", 5, upstream="service", nodes=2),
 )
-TRIALS = [*FAULTS, *(replace(it, probe=True) for it in FAULTS), *(replace(it, proxy="haproxy") for it in FAULTS)]
+
+
+def trials(faults: Collection[str]) -> list[Scenario]:
+    """Column by column. No `faults` selects all of them."""
+    selected = [it for it in FAULTS if not faults or it.fault in faults]
+    return [replace(it, **column) for column in ({}, {"probe": True}, {"proxy": "haproxy"}) for it in selected]
 
 
 def seconds(value: float) -> str:
@@ -30,11 +42,41 @@ def failures(exchanges: list[Exchange]) -> str:
     return f"{sum(it.failed for it in exchanges)} of {len(exchanges)}"
 
 
+def measure_deploy(record: Record) -> dict[str, str]:
+    requests = [it for it in record.requests if it.start > record.injected]
+    if record.scenario.release == "good":
+        return {"A good deploy: requests that fail": failures(requests)}
+    # A GET that another instance takes over has waited for the release until then.
+    harmed = [it for it in requests if it.failed or delay(record, it) > WAITED]
+    last = max((it.start for it in harmed), default=record.injected)
+    is_lasting = last > record.repaired + SETTLES_WITHIN
+    what = "responds with 500" if record.scenario.release == "broken" else "hangs"
+    return {
+        f"A release {what}: instances that get it": f"{sum(it > 1 for it in record.starts)} of {len(record.starts)}",
+        f"A release {what}: no new request fails after": seconds(math.inf if is_lasting else last - record.injected),
+    }
+
+
+def measure_removal(record: Record) -> dict[str, str]:
+    unready = min((at for at, is_ready in record.readiness.items() if not is_ready), default=math.inf)
+    sent = [it for it in record.requests if it.start < unready]
+    first_failure = min((it.end for it in record.requests if it.failed), default=math.inf)
+    return {
+        "A node is removed: requests that fail, of those sent while it was ready": failures(sent),
+        "A node is removed: from unready to its first failed request": seconds(first_failure - unready),
+    }
+
+
 def measure(record: Record) -> dict[str, str]:
     """The table's cells for this trial, by row."""
     fault, origin = record.scenario.fault, record.injected
     streams = [it for it in record.streams if it.machine in record.victims]
     lost_streams = f"{sum(not it.woke for it in streams)} of {len(streams)}"
+    if fault in ("deploy", "remove"):
+        return (measure_deploy if fault == "deploy" else measure_removal)(record)
+    if fault == "move":
+        row = "The only endpoint returns at a new address, with a DNS TTL of 600 s: it is used again after"
+        return {row: seconds(record.used_again() - record.back)}
     if fault == "cut":
         return {"The network is cut for 5 s: streams lost": lost_streams}
     if fault == "keepalive":
@@ -83,11 +125,11 @@ def measure(record: Record) -> dict[str, str]:
 
 
 def table(measured: list[dict[str, str]]) -> str:
-    """`measured` is in the order of TRIALS."""
+    """`measured` is in the order of `trials`."""
     rows: dict[str, list[str]] = {}
     for cells in measured:
         for row, cell in cells.items():
             rows.setdefault(row, []).append(cell)
-    lines = [["one of three machines fails", *COLUMNS], *([row, *cells] for row, cells in rows.items())]
+    lines = [["event, with three machines", *COLUMNS], *([row, *cells] for row, cells in rows.items())]
     header, *body = (f"| {' | '.join(line)} |" for line in lines)
     return "\n".join([header, "|---" * len(lines[0]) + "|", *body])

@@ -7,6 +7,8 @@ from harness.machines import Machine
 from scenario import Route, Scenario
 
 PROXY_PORT, UPSTREAM_PORT, BEHIND_NGINX_PORT, SERVICE_PORT = 8080, 8000, 8001, 7948
+# HAProxy's runtime API, and its counterpart of a node's `/ready`.
+RUNTIME_API_PORT, MONITOR_PORT = 9000, 9001
 # The first two are the examples of docs/traffic/resilience.md.
 ROUTES: dict[Route, dict[str, object]] = {
     "timeout": {"timeout": "5s"},
@@ -60,10 +62,25 @@ def skein(it: Scenario, machines: Sequence[Machine]) -> str:
 
 
 def haproxy(scenario: Scenario, machines: Sequence[Machine]) -> str:
-    servers = "\n".join(f"  server {it.name} {it.address}:{UPSTREAM_PORT}" for it in machines)
+    def server(it: Machine) -> str:
+        if scenario.fault == "move":
+            return f"{host_name(it)}:{UPSTREAM_PORT} resolvers dns resolve-prefer ipv4 init-addr none"
+        return f"{it.address}:{UPSTREAM_PORT}"
+
+    servers = "\n".join(f"  server {it.name} {server(it)}" for it in machines)
     return f"""
 global
   maxconn 1000
+  stats socket ipv4@:{RUNTIME_API_PORT} level admin
+  grace 1s
+resolvers dns
+  nameserver site {machines[0].bridge.gateway}:53
+frontend monitor
+  bind :{MONITOR_PORT}
+  mode http
+  timeout client 5s
+  monitor-uri /ready
+  monitor fail if {{ stopping }}
 listen web
   bind :{PROXY_PORT}
   mode http

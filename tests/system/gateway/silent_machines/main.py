@@ -21,10 +21,9 @@ from dataclasses import asdict, dataclass, field
 import comparison
 from harness.checks import check, passed
 from harness.sandbox import sandbox
-from operations import Deploy, Removal
+from operations import trial_of
 from scenario import Scenario, draw
 from testbed import Testbed
-from trial import Trial
 from verdict import judge
 
 # A reboot with a warm pool, a Service, two machines off, a node that is not a prober, and a 5 s cut.
@@ -47,7 +46,8 @@ def parse_options() -> argparse.Namespace:
     add("--count", type=int, default=1, help="run this many seeds, counting up from each --seed")
     add("--jobs", type=int, default=12, help="the number of trials that run side by side")
     add("--list", action="store_true", help="only print the scenarios")
-    add("--compare", action="store_true", help="instead, measure Skein and HAProxy, and print a Markdown table")
+    compare = "instead, measure Skein and HAProxy under these faults or all, and print a Markdown table"
+    add("--compare", nargs="*", choices=sorted({it.fault for it in comparison.FAULTS}), help=compare)
     add("--trial", help=argparse.SUPPRESS)
     add("--measure", action="store_true", help=argparse.SUPPRESS)
     return parser.parse_args()
@@ -56,8 +56,7 @@ def parse_options() -> argparse.Namespace:
 def run_trial(scenario: Scenario, measures: bool) -> None:
     """Runs in a process and in namespaces of its own, and prints an Outcome."""
     with sandbox(isolated=True) as box:
-        trial = {"deploy": Deploy, "remove": Removal}.get(scenario.fault, Trial)
-        record = asyncio.run(trial(Testbed(box, scenario)).run())
+        record = asyncio.run(trial_of(scenario)(Testbed(box, scenario)).run())
         outcome = Outcome([], comparison.measure(record)) if measures else Outcome(judge(record))
         outcome.lag = record.lag
         print(json.dumps(asdict(outcome)), flush=True)
@@ -103,10 +102,10 @@ def main() -> None:
         run_trial(Scenario(**json.loads(options.trial)), options.measure)
     elif options.list:
         print(*(f"{name}: {scenario}" for name, scenario in trials.items()), sep="\n")
-    elif options.compare:
+    elif options.compare is not None:
         if not shutil.which("haproxy"):
             sys.exit("--compare needs haproxy; install Debian's package")
-        trials = {f"trial {number}": it for number, it in enumerate(comparison.TRIALS, 1)}
+        trials = {f"trial {number}": it for number, it in enumerate(comparison.trials(options.compare), 1)}
         outcomes = asyncio.run(run_all(trials, options.jobs, "--measure"))
         if any(it.problems for it in outcomes):
             sys.exit("FAILED: not every trial finished")

@@ -7,6 +7,7 @@ from typing import Literal
 Upstream = Literal["address", "cluster", "registered", "service"]
 Outage = Literal["off", "partition", "cut", "loss", "hang", "stall", "slow", "standby", "probers"]
 Fault = Outage | Literal["freeze", "keepalive", "restart", "move", "deploy", "remove"]
+Release = Literal["good", "broken", "hangs", "missing", "repair"]
 Route = Literal["default", "timeout", "retry", "patient", "no-retry"]
 
 # Consecutive seeds take these in turn, so that any twenty have every fault. Each has its number of endpoints.
@@ -66,7 +67,8 @@ class Scenario:
     downstream: Literal["h1", "h2", "tcp"] = "h1"
     server: Literal["python", "nginx", "nginx-h2"] = "python"
     # A `surge` at the fault needs new connections, whereas `steady` traffic leaves a large pool idle.
-    traffic: Literal["steady", "surge", "idle"] = "steady"
+    # With `sparse` traffic, a deploy's `min_healthy_time` can pass between two requests.
+    traffic: Literal["steady", "surge", "sparse", "idle"] = "steady"
     give_up: int = 20
     # A machine that boots refuses connections for this long, until its application starts.
     boot_seconds: int = 0
@@ -80,14 +82,23 @@ class Scenario:
     # What becomes of the address that an application has left.
     old_address: Literal["refuses", "silent"] = "refuses"
     # All pass their probe. `broken` responds 500, `missing` 404, and a `repair` replaces a release that responds 500.
-    release: Literal["good", "broken", "missing", "repair"] = "good"
+    # One that `hangs` accepts requests and never responds.
+    release: Release = "good"
     # A `frozen` node is an agent that continues only after its removal.
     removed: Literal["agent", "server", "frozen"] = "agent"
+    # Whether the removed agent finally runs `skein join --rejoin`.
+    rejoins: bool = False
 
     @property
     def methods(self) -> tuple[str, ...]:
         """After a reset, a PUT or DELETE is retried like a GET. They differ only while an attempt may still arrive."""
-        return ("GET", "GET", "POST", "PUT", "DELETE") if self.fault in ("freeze", "keepalive") else ("GET", "POST")
+        if self.fault in ("freeze", "keepalive"):
+            return "GET", "HEAD", "POST", "PUT", "DELETE"
+        return ("GET", "POST") if self.fault in SECONDS else ("GET", "HEAD", "POST", "POST")
+
+    @property
+    def has_bad_release(self) -> bool:
+        return self.release in ("broken", "hangs")
 
     @property
     def has_streams(self) -> bool:
@@ -139,6 +150,11 @@ ROUTINE = (
     Scenario("restart", 2, 2, victims=2, route="patient", traffic="surge"),
     Scenario("deploy", 0, 2, traffic="idle"),
     Scenario("freeze", 20, 1),
+    Scenario("deploy", 0, 2, release="hangs"),
+    Scenario("deploy", 0, 1, release="broken", traffic="sparse"),
+    Scenario("remove", 10, 2, upstream="service", nodes=2, rejoins=True),
+    Scenario("deploy", 0, 1, release="hangs"),
+    Scenario("deploy", 0, 1, traffic="sparse"),
 )
 
 

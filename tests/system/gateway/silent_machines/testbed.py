@@ -54,11 +54,11 @@ class Backend:
     def start_instance(self) -> None:
         """Runs the application from a link to its release, as docs/services/settings.md describes."""
         machine = self.machine
-        self.install(OLD_RELEASE, 200)
-        run = "skein", "run", "app", f"--port={UPSTREAM_PORT}", f"--working-dir={machine.home / 'current'}", "--"
+        run = ["skein", "run", "app", f"--port={UPSTREAM_PORT}", f"--working-dir={machine.home / 'current'}", "--"]
+        run = run if self.scenario.proxy == "skein" else ["env", f"--chdir={machine.home / 'current'}"]
         command = sys.executable, "-S", APPLICATION, machine.name, UPSTREAM_PORT, self.scenario.backlog, 200
         self.front = self.application = machine.start("application", *run, *command)
-        self.application.wait_for("listening")
+        until("the instance listens", lambda: not is_refused(machine.address, UPSTREAM_PORT))
 
     def install(self, release: str, status: int) -> None:
         """Creates or changes a release, and moves the link to it."""
@@ -68,7 +68,7 @@ class Backend:
         self.machine.run("ln", "-sfn", release, "current")
 
     def starts(self) -> int:
-        return self.application.log().splitlines().count("listening")
+        return (self.machine.home / "application.log").read_text().splitlines().count("listening")
 
     def signal_all(self, number: signal.Signals) -> None:
         for process in {self.front, self.application}:
@@ -103,9 +103,12 @@ class Testbed:
         self.lookups = start_resolver(bridge.gateway, self._names, DNS_TTL) if scenario.fault == "move" else []
         if scenario.proxy == "haproxy":
             config = self.entry.write("haproxy.cfg", configs.haproxy(scenario, machines))
-            self.entry.start("haproxy", "haproxy", "-f", config)
+            self.haproxy = self.entry.start("haproxy", "haproxy", "-f", config)
         else:
             self._start_mesh(configs.skein(scenario, machines))
+        for backend in self.backends if scenario.fault == "deploy" else ():
+            backend.install(OLD_RELEASE, 200)
+            backend.start_instance()
         until("the proxy listens", lambda: not is_refused(self.entry.address, PROXY_PORT))
 
     def inject(self) -> None:
@@ -182,8 +185,6 @@ class Testbed:
         self.server.apply(config, "--wait")
         for backend in self.backends:
             self._register(backend)
-            if self.scenario.fault == "deploy":
-                backend.start_instance()
         if self.scenario.probe and self.scenario.upstream != "service":
             probers = until("the probers have their verdicts", self._probers)
             if self.scenario.fault != "remove":

@@ -53,6 +53,9 @@ class Record:
     # The start of each poll of a removed node's `/ready`, and whether it got a 200.
     readiness: dict[float, bool] = field(default_factory=dict)
     unready_others: list[str] = field(default_factory=list)
+    # When it started with `--rejoin`, and when it was ready again.
+    rejoining: float = math.inf
+    rejoined: float = math.inf
 
     def used_again(self) -> float:
         """When the last of the victims had served a new request."""
@@ -66,7 +69,7 @@ async def wait_until(condition: Callable[[], object], deadline: float) -> None:
 
 
 class Trial:
-    requests_per_second = REQUESTS_PER_SECOND
+    requests_per_second: float = REQUESTS_PER_SECOND
 
     def __init__(self, bed: Testbed) -> None:
         self.bed, self.scenario = bed, bed.scenario

@@ -18,6 +18,9 @@ WARNS_WITHIN = 90
 EJECTS_WITHIN = 60
 FROZEN_GET_DELAY = 10
 REMOVES_WITHIN = 30
+# A release that hangs, or that gets only sparse requests, is undone within this time.
+UNDOES_WITHIN = 45
+REJOINS_WITHIN = 15
 # Only for a node that could not be reached during its removal.
 UNREADY_WITHIN = 10
 LOOKUPS_PER_SECOND = 2
@@ -145,12 +148,13 @@ def lost(record: Record) -> Findings:
 
 
 def freeze(record: Record) -> Findings:
-    """A waiting GET is sent once more if another endpoint is healthy. All other requests wait for the machine."""
+    """A waiting GET or HEAD is sent once more if another endpoint is healthy. Other requests wait for the machine."""
     resends = record.scenario.endpoints > 1 and record.scenario.route != "no-retry"
-    waited = [it for it in record.requests if it.kind == "GET" and delay(record, it) > FROZEN_GET_DELAY]
+    reads = [it for it in record.requests if it.kind in ("GET", "HEAD")]
+    waited = [it for it in reads if delay(record, it) > FROZEN_GET_DELAY]
     found = {
-        "a GET waited for the frozen machine": cases(record, waited) if resends else [],
-        "a GET arrived too often": repeated(record, ("GET",), 2 if resends else 1),
+        "a GET or HEAD waited for the frozen machine": cases(record, waited) if resends else [],
+        "a GET or HEAD arrived too often": repeated(record, ("GET", "HEAD"), 2 if resends else 1),
         "a PUT, a DELETE or an upgrade arrived twice": repeated(record, ("PUT", "DELETE", "websocket")),
     }
     return found | lost(record) | recovery(record, record.repaired) | streams(record)
@@ -179,17 +183,22 @@ def restart(record: Record) -> Findings:
 
 
 def deploy(record: Record) -> Findings:
-    it, is_broken = record.scenario, record.scenario.release == "broken"
+    it, is_broken = record.scenario, record.scenario.has_bad_release
     expected = OLD_RELEASE if is_broken else NEW_RELEASE
     settled = [request for request in record.requests if request.start > record.repaired + SETTLES_WITHIN]
     wrong = [request for request in settled if request.release and request.release[1] != expected]
     serving = {request.release[0] for request in settled if request.release}
     restarted = sum(count > 1 for count in record.starts)
     ended_well = record.exit_code is not None and (record.exit_code != 0) == is_broken
+    unserved = [request for request in record.requests if request.error or not request.release]
+    if it.release == "hangs":
+        # Stopping that release resets all requests that it has received, which are more than the retry budget covers.
+        unserved = [r for r in unserved if r.status != 502 or not record.arrivals[r.id] or r in settled]
     warnings = [str(event["message"]) for event in record.events if event["severity"] != "info"]
     return {
         "the command ended wrongly": [] if ended_well else [f"exit code {record.exit_code}"],
-        "a request reached no release": cases(record, (r for r in record.requests if r.error or not r.release)),
+        "a request reached no release": cases(record, unserved),
+        "a bad release was undone too late": late(record.repaired, record.injected, UNDOES_WITHIN) if is_broken else [],
         f"an instance does not run {expected}": cases(record, wrong),
         "an instance serves nothing": [f"only {sorted(serving)} do"] * (len(serving) < it.endpoints),
         "a broken release went past the first instance": [f"{restarted} restarted"] * (is_broken and restarted > 1),
@@ -204,7 +213,12 @@ def removal(record: Record) -> Findings:
     is_frozen = record.scenario.removed == "frozen"
     # A frozen node can only learn of its removal afterwards.
     unannounced = [it for it in record.requests if it.failed and it.end < last_ready and not is_frozen]
-    return {
+    after = [it for it in record.requests if it.failed and it.start >= record.rejoined]
+    rejoin = {
+        "the node was ready too late after it rejoined": late(record.rejoined, record.rejoining, REJOINS_WITHIN),
+        "a request failed after the node had rejoined": cases(record, after),
+    }
+    return (rejoin if record.scenario.rejoins else {}) | {
         "the command failed": [f"exit code {record.exit_code}"] * (record.exit_code != 0),
         "the command took too long": late(record.repaired, record.injected, REMOVES_WITHIN),
         "a request failed while the node was ready": cases(record, unannounced),
