@@ -5,6 +5,5 @@ pub(crate) mod basic;
 pub(crate) mod guard;
 pub(crate) mod lockout;
 pub(crate) mod passwords;
-mod requirement;
 pub(crate) mod token_sync;
 pub(crate) mod tokens;

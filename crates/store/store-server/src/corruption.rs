@@ -9,14 +9,7 @@ use store_raft::{Integrity, Store};
 use tonic::Status;
 
 use crate::alarms;
-
-/// Path prefixes of the methods that report status and read nothing from the state machine.
-const STATUS_METHODS: [&str; 4] = [
-    "/etcdserverpb.Maintenance/Status",
-    "/etcdserverpb.Maintenance/Alarm",
-    "/grpc.health.v1.Health/",
-    "/skein.v1.Mesh/",
-];
+use crate::methods::{MethodFlag, MethodPolicy};
 
 /// Fails while the local state is corrupt. Nothing was proposed, so the client can retry on another
 /// node immediately.
@@ -35,23 +28,15 @@ pub(crate) fn check(store: &Store) -> Result<(), Status> {
 ///
 /// # Errors
 /// See [`check`].
-pub(crate) fn check_path(store: &Store, path: &str) -> Result<(), Status> {
-    if reports_status(path) {
+pub(crate) fn check_method(store: &Store, method: MethodPolicy) -> Result<(), Status> {
+    if method.has(MethodFlag::WhileCorrupt) {
         return Ok(());
     }
     check(store)?;
-    if reads_keys(path) {
+    if method.has(MethodFlag::Keys) {
         store.check_image(alarms::check_read)?;
     }
     Ok(())
-}
-
-fn reports_status(path: &str) -> bool {
-    STATUS_METHODS.iter().any(|prefix| path.starts_with(prefix))
-}
-
-fn reads_keys(path: &str) -> bool {
-    path.starts_with("/etcdserverpb.KV/") || path.starts_with("/keyspb.")
 }
 
 #[cold]
@@ -84,19 +69,4 @@ pub fn state_error(store: &Store) -> Option<String> {
         ..
     } = &*integrity.borrow();
     corruption.as_ref().or(no_majority.as_ref()).cloned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn methods_are_treated_as_recorded() {
-        let recorded = include_str!("../tests/methods.txt");
-        for line in recorded.lines().filter(|it| it.starts_with(['/', '*'])) {
-            let row: Vec<_> = line.split_whitespace().collect();
-            assert_eq!(reports_status(row[0]), row[2] == "served", "{line}");
-            assert_eq!(reads_keys(row[0]), row[2] == "keys", "{line}");
-        }
-    }
 }

@@ -1,7 +1,7 @@
-//! Which calls are recorded, and which of their fields.
+//! What the audit log reads from the messages of a call.
 //!
-//! A method is recorded unless it is listed as routine, and a field only if it is named here. So a
-//! new method appears by default, and a new secret does not.
+//! A method is recorded unless its policy calls it routine, and a field only if it is named here. So
+//! a new method appears by default, and a new secret does not.
 
 mod control;
 mod store;
@@ -16,57 +16,9 @@ use store_api::{etcdserverpb as pb, keyspb};
 
 pub(super) use self::control::{is_repetition, refusal_in};
 
-/// Reads, and what nodes and lease holders repeat on a timer.
-const ROUTINE: &[(&str, &[&str])] = &[
-    ("KV", &["Range", "RangeStream"]),
-    ("Keys", &["History", "PlanRestore", "Search", "Usage"]),
-    ("Previews", &["Check", "Describe"]),
-    ("KeyChanges", &["History", "PlanRestore"]),
-    ("Watch", &["Watch"]),
-    (
-        "Lease",
-        &["LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases"],
-    ),
-    ("Health", &["Check", "Watch"]),
-    ("Cluster", &["MemberList"]),
-    ("Maintenance", &["Status", "Hash", "HashKV"]),
-    (
-        "Auth",
-        &["AuthStatus", "UserGet", "UserList", "RoleGet", "RoleList"],
-    ),
-    ("Election", &["Leader", "Observe"]),
-    ("Import", &["Status", "ReadKeys", "ReadLeases"]),
-    ("Mesh", &["Status", "Peers", "Explain", "Graph"]),
-    ("Views", &["Query"]),
-    ("Changes", &["History", "Show", "Diff"]),
-    (
-        "Namespaces",
-        &["History", "Show", "Diff", "Active", "Contend"],
-    ),
-    ("Rollouts", &["Status"]),
-    ("Certificates", &["List", "InternalRoot"]),
-    ("Enrollment", &["Check", "Renew"]),
-    (
-        "Identity",
-        &["Watch", "ListTokens", "ListIdentities", "CaStatus"],
-    ),
-    ("Recovery", &["GetKey"]),
-    ("Feed", &["Subscribe"]),
-    ("Relay", &["Exchange"]),
-    ("Reporting", &["Attach"]),
-    ("Issuance", &["Issue"]),
-    ("Instances", &["Register"]),
-    ("Restarts", &["Coordinate"]),
-    ("OidcSessions", &["Execute"]),
-];
-
-/// Whether a call is recorded only if it is denied.
-pub(super) fn is_routine(action: &str, request: Option<&Bytes>) -> bool {
-    let (service, name) = action.split_once('/').unwrap_or_default();
-    ROUTINE
-        .iter()
-        .any(|(listed, names)| *listed == service && names.contains(&name))
-        || request.is_some_and(|it| only_reads(action, it.clone()) == Some(true))
+/// Whether `request` only reads, although its method can write.
+pub(super) fn is_read(action: &str, request: &Bytes) -> bool {
+    only_reads(action, request.clone()) == Some(true)
 }
 
 /// Decides for the methods that can both read and write.

@@ -21,7 +21,10 @@ use proxy_config::{ConfigSet, Kind, ResourceId};
 use rpc::{Answering, Call, CommonName, Handler};
 use store_api::verdict::Proposed;
 use store_mvcc::Image;
-use store_server::{LeaderDeadline, Operation, OwnLeasesOnly, StoreServer, reject, rejection};
+use store_server::{
+    LeaderDeadline, MethodFlag, MethodPolicy, Operation, OwnLeasesOnly, StoreServer, reject,
+    rejection,
+};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::Response;
@@ -47,46 +50,6 @@ const TOKEN_HEADERS: [&str; 4] = [
     "authorization",
     "grpc-metadata-token",
     "grpc-metadata-authorization",
-];
-
-/// Whatever is not listed is denied.
-const METHODS: &[(&str, &[&str])] = &[
-    (
-        "etcdserverpb.KV",
-        &["Range", "RangeStream", "Put", "DeleteRange", "Txn"],
-    ),
-    ("etcdserverpb.Watch", &["Watch"]),
-    (
-        "etcdserverpb.Lease",
-        &[
-            "LeaseGrant",
-            "LeaseRevoke",
-            "LeaseKeepAlive",
-            "LeaseTimeToLive",
-        ],
-    ),
-    ("keyspb.Keys", &["History", "PlanRestore", "Commit"]),
-    ("keyspb.Previews", &["Check", "Describe"]),
-    ("keyspb.KeyChanges", &["History", "PlanRestore", "Commit"]),
-    ("v3lockpb.Lock", &["Lock", "Unlock"]),
-    (
-        "v3electionpb.Election",
-        &["Campaign", "Proclaim", "Leader", "Observe", "Resign"],
-    ),
-    ("grpc.health.v1.Health", &["Watch"]),
-];
-
-/// Those of [`METHODS`] that change the store.
-const WRITES: [&str; 9] = [
-    "Put",
-    "DeleteRange",
-    "Txn",
-    "LeaseGrant",
-    "LeaseRevoke",
-    "Commit",
-    "Unlock",
-    "Proclaim",
-    "Resign",
 ];
 
 /// Handles the calls that were taken from their envelopes. Cheap to clone.
@@ -174,7 +137,7 @@ impl KeyAccess {
             // These need no credentials on the client port either.
             Operation::PublicPage => return Ok(claim),
             _ if head.uri.path() == PROBE_PATH => return Ok(claim),
-            Operation::Method { service, name } if is_listed(service, name) => {}
+            Operation::Method { path } if MethodPolicy::at(path).is_open_to_services() => {}
             _ => {
                 return Err(Status::permission_denied(
                     "skein: permission denied: a service may use only keys, watches, leases, locks \
@@ -304,9 +267,9 @@ impl KeyAccess {
     }
 }
 
-/// Whether the call's effect would outlast it. A cancelled wait for a lock or an election has none.
+/// Whether the call's effect would outlast it.
 fn may_write(call: &Call) -> bool {
-    matches!(Operation::of(call), Operation::Method { name, .. } if WRITES.contains(&name))
+    (Operation::of(call).policy()).is_some_and(|method| method.has(MethodFlag::ServiceWrite))
 }
 
 fn keys_changed() -> Status {
@@ -319,28 +282,4 @@ fn unknown(denial: &Status) -> Status {
     Proposed::Unknown.mark(Status::unknown(format!(
         "skein: the service lost its keys during this write, which may have been applied: {cause}"
     )))
-}
-
-fn is_listed(service: &str, name: &str) -> bool {
-    METHODS
-        .iter()
-        .any(|(listed, names)| *listed == service && names.contains(&name))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn methods_are_treated_as_recorded() {
-        let recorded = include_str!("../../../../store/store-server/tests/methods.txt");
-        for line in recorded.lines().filter(|it| it.starts_with(['/', '*'])) {
-            let row: Vec<_> = line.split_whitespace().collect();
-            let mut call = Call::default();
-            *call.uri_mut() = row[0].parse().unwrap();
-            let is_open = matches!(Operation::of(&call), Operation::Method { service, name } if is_listed(service, name));
-            assert_eq!(is_open, row[8] != "-", "{line}");
-            assert_eq!(is_open && may_write(&call), row[8] == "write", "{line}");
-        }
-    }
 }

@@ -20,10 +20,10 @@ use tonic::codegen::http::{Extensions, HeaderMap};
 
 use crate::auth::basic::{self, Credentials};
 use crate::auth::passwords::Passwords;
-use crate::auth::requirement::Requirement;
 use crate::auth::token_sync::TokenSync;
 use crate::auth::tokens::{TokenHold, Tokens, now_ms};
 use crate::limits::Limits;
+use crate::methods::Requirement;
 use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
 use crate::request::rejected;

@@ -15,19 +15,10 @@ use tonic::body::Body;
 use tonic::{Request, Status};
 
 use crate::auth::authorizer::Authorizer;
-use crate::auth::requirement::requirement_for;
 use crate::corruption;
+use crate::methods::{MethodFlag, MethodPolicy};
 use crate::request::require_leader::RequireLeader;
 use crate::request::write_id::add_position;
-
-/// The methods whose calls can outlast a token's TTL. Their token is in use until they end.
-const LONG_LIVED: [&str; 5] = [
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/etcdserverpb.Watch/Watch",
-    "/v3electionpb.Election/Campaign",
-    "/v3electionpb.Election/Observe",
-    "/v3lockpb.Lock/Lock",
-];
 
 /// The caller of a request that came through the client port.
 pub fn caller_of<T>(request: &Request<T>) -> Caller {
@@ -47,8 +38,8 @@ struct Inner {
 }
 
 impl Inner {
-    fn handle_authorized(&self, call: Call) -> Answering {
-        let is_long_lived = LONG_LIVED.contains(&call.uri().path());
+    fn handle_authorized(&self, method: MethodPolicy, call: Call) -> Answering {
+        let is_long_lived = method.has(MethodFlag::LongLived);
         let hold = is_long_lived.then(|| self.authorizer.hold_token(call.headers()));
         let responding = self.services.handle(call);
         let Some(hold) = hold.flatten() else {
@@ -87,11 +78,11 @@ impl GuardedServices {
     /// Handles a call that has a leader, or requires none.
     fn admit(&self, call: Call) -> Answering {
         let inner = &self.0;
-        let path = call.uri().path();
-        if let Err(status) = corruption::check_path(inner.authorizer.store(), path) {
+        let method = MethodPolicy::at(call.uri().path());
+        if let Err(status) = corruption::check_method(inner.authorizer.store(), method) {
             return rpc::reject(status);
         }
-        let requirement = requirement_for(path);
+        let requirement = method.requirement;
         // The common case with auth disabled needs no asynchronous check.
         if inner.authorizer.allows_anonymous(requirement, &call) {
             return inner.services.handle(call);
@@ -99,7 +90,7 @@ impl GuardedServices {
         let inner = Arc::clone(inner);
         Box::pin(async move {
             match inner.authorizer.authorize_call(requirement, call).await {
-                Ok(call) => inner.handle_authorized(call).await,
+                Ok(call) => inner.handle_authorized(method, call).await,
                 Err(status) => status.into_http(),
             }
         })
@@ -121,20 +112,5 @@ impl Handler for GuardedServices {
             add_position(guarded.0.authorizer.store(), status.metadata_mut());
             rpc::reject(status).await
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn methods_are_treated_as_recorded() {
-        let recorded = include_str!("../../tests/methods.txt");
-        for line in recorded.lines().filter(|it| it.starts_with(['/', '*'])) {
-            let row: Vec<_> = line.split_whitespace().collect();
-            assert_eq!(format!("{:?}", requirement_for(row[0])), row[1], "{line}");
-            assert_eq!(LONG_LIVED.contains(&row[0]), row[3] == "held", "{line}");
-        }
     }
 }

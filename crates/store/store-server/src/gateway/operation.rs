@@ -13,6 +13,7 @@ use tonic::codegen::http::{self, Method};
 use super::pages::Page;
 use super::routes::Methods;
 use super::{body, error, is_grpc, keys, routes};
+use crate::methods::MethodPolicy;
 use crate::request::rejected;
 
 /// The operation that a path of the client port names.
@@ -20,10 +21,8 @@ use crate::request::rejected;
 pub enum Operation<'a> {
     /// A gRPC method, which need not exist.
     Method {
-        /// The full name, `package.Service`.
-        service: &'a str,
-        /// The method's name.
-        name: &'a str,
+        /// `/package.Service/Method`, or any path that is not a page.
+        path: &'a str,
     },
     /// `/version`, which clients read before they log in; `/health`, `/livez`, `/readyz`, or a
     /// check below them.
@@ -52,9 +51,16 @@ impl<'a> Operation<'a> {
             Some(Page::Metrics) => return Self::MetricsPage,
             None => {}
         }
-        let grpc = || path.strip_prefix('/')?.rsplit_once('/');
-        let (service, name) = routes::method_at(path).or_else(grpc).unwrap_or_default();
-        Self::Method { service, name }
+        let path = routes::method_at(path).unwrap_or(path);
+        Self::Method { path }
+    }
+
+    /// How the method is treated. `None` for a page.
+    pub fn policy(self) -> Option<MethodPolicy> {
+        match self {
+            Self::Method { path } => Some(MethodPolicy::at(path)),
+            Self::PublicPage | Self::MetricsPage => None,
+        }
     }
 }
 
@@ -100,13 +106,12 @@ mod tests {
     #[test]
     fn json_and_grpc_paths_name_the_same_operation() {
         let put = Operation::at("/etcdserverpb.KV/Put");
-        let (service, name) = ("etcdserverpb.KV", "Put");
-        assert_eq!(put, Operation::Method { service, name });
+        let path = "/etcdserverpb.KV/Put";
+        assert_eq!(put, Operation::Method { path });
         assert_eq!(Operation::at("/v3/kv/put"), put);
         assert_eq!(Operation::at("/v3beta/kv/put"), put);
         assert_eq!(Operation::at("/readyz/non_learner"), Operation::PublicPage);
         assert_eq!(Operation::at("/metrics"), Operation::MetricsPage);
-        let (service, name) = ("", "");
-        assert_eq!(Operation::at("*"), Operation::Method { service, name });
+        assert_eq!(Operation::at("*"), Operation::Method { path: "*" });
     }
 }

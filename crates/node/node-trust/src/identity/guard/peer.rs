@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use mesh_identity::{Role, SpiffeId};
 use rpc::{Answering, Call, Handler, Revoked};
+use store_server::{MethodFlag, MethodPolicy};
 use tls::{ClientIdentity, PeerCertificate};
 use tonic::{Code, Status};
 
 use crate::identity::errors;
 use crate::identity::verifier::{MeshCaller, Verdict, Verifier};
 
-/// What a server that is being removed may no longer call. It still takes part in Raft.
-const DENIED_ON_DEPARTURE: [&str; 2] = ["/skeinpb.Forward/Join", "/skeinpb.Forward/ShareKeys"];
 /// How long to wait for the leader's verdict on an unknown server. The caller may be the leader
 /// itself, or a candidate, so this must be well below the election timeout.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(250);
@@ -33,8 +32,8 @@ impl PeerGuard {
             let registry = self.verifier.registry();
             registry.is_some_and(|registry| registry.departures.contains(&caller.id))
         };
-        // The removal may still fail, so this is not final.
-        if DENIED_ON_DEPARTURE.contains(&call.uri().path()) && is_departing() {
+        // It still takes part in Raft. The removal may fail, so this is not final.
+        if MethodPolicy::at(call.uri().path()).has(MethodFlag::NotDeparting) && is_departing() {
             return Err(errors::error(
                 Code::Unavailable,
                 "this server is being removed",
@@ -93,22 +92,4 @@ fn not_a_server() -> Status {
         Code::Unauthenticated,
         "the peer port admits only servers of the mesh",
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn methods_are_treated_as_recorded() {
-        let recorded = include_str!("../../../../../store/store-server/tests/methods.txt");
-        for line in recorded.lines().filter(|it| it.starts_with(['/', '*'])) {
-            let row: Vec<_> = line.split_whitespace().collect();
-            assert_eq!(
-                DENIED_ON_DEPARTURE.contains(&row[0]),
-                row[6] == "denied",
-                "{line}"
-            );
-        }
-    }
 }

@@ -1,63 +1,7 @@
-//! Which callers may use which operations of the client port. Whatever is not listed is denied to
-//! monitors, viewers and agents, so a new method is safe by default.
+//! Which callers may use which operations of the client port, by the store's table of methods.
 
 use mesh_identity::Role;
-use store_server::Operation;
-
-const ENROLLMENT: &str = "skein.identity.v1.Enrollment";
-const IDENTITY: &str = "skein.identity.v1.Identity";
-const FLEET: &str = "skein.identity.v1.Fleet";
-const AGENT_PACKAGE: &str = "skein.agent.v1.";
-const SERVICE_PACKAGE: &str = "skein.service.v1.";
-const REPORTING: &str = "skein.report.v1.Reporting";
-const MESH: &str = "skein.v1.Mesh";
-const VIEWS: &str = "skein.report.v1.Views";
-const FORWARDING: &str = "skein.forward.v1.Forwarding";
-const AUTH: &str = "etcdserverpb.Auth";
-
-type Methods = &'static [(&'static str, &'static [&'static str])];
-
-/// The methods that a monitor may call. It runs as the viewers' user, so **none of them may return
-/// a key or config**. `Alarm` can also write, which the store denies to that user. `RemoveIdentity`
-/// lets a caller remove only itself.
-const MONITOR_METHODS: Methods = &[
-    ("etcdserverpb.Cluster", &["MemberList"]),
-    ("etcdserverpb.Maintenance", &["Status", "Alarm"]),
-    (MESH, &["Status", "Peers"]),
-    ("skein.change.v1.Rollouts", &["Status"]),
-    (IDENTITY, &["ListIdentities", "CaStatus", "RemoveIdentity"]),
-    (
-        "skein.certificate.v1.Certificates",
-        &["List", "InternalRoot"],
-    ),
-    ("skein.backup.v1.Recovery", &["GetKey"]),
-];
-
-/// The further methods of a viewer. The store denies it a `Txn` that writes. `Apply` and `Submit`
-/// accept only its dry runs.
-const VIEWER_METHODS: Methods = &[
-    ("etcdserverpb.KV", &["Range", "RangeStream", "Txn"]),
-    ("etcdserverpb.Watch", &["Watch"]),
-    ("etcdserverpb.Lease", &["LeaseTimeToLive", "LeaseLeases"]),
-    ("v3electionpb.Election", &["Leader", "Observe"]),
-    (
-        "keyspb.Keys",
-        &["History", "PlanRestore", "Search", "Usage"],
-    ),
-    ("keyspb.Previews", &["Check", "Describe"]),
-    ("keyspb.KeyChanges", &["History", "PlanRestore"]),
-    (MESH, &["Explain", "Graph"]),
-    (VIEWS, &["Query"]),
-    (
-        "skein.change.v1.Changes",
-        &["History", "Show", "Diff", "Apply"],
-    ),
-    ("skein.change.v1.Proposals", &["Submit"]),
-    (
-        "skein.change.v1.Namespaces",
-        &["History", "Show", "Diff", "Active"],
-    ),
-];
+use store_server::{Callers, MethodFlag, MethodPolicy, Operation};
 
 /// How a caller presents itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,33 +39,20 @@ pub(super) enum Denial {
 
 /// The route of an operation that needs no credentials.
 pub(super) fn open_route(operation: Operation<'_>) -> Option<Route> {
-    match operation {
-        Operation::PublicPage => Some(Route::Store),
-        Operation::MetricsPage => None,
-        Operation::Method { service, name } => match (service, name) {
-            ("grpc.health.v1.Health", "Check" | "Watch") | (AUTH, "Authenticate") => {
-                Some(Route::Store)
-            }
-            (ENROLLMENT, _) => Some(Route::Direct),
-            _ => None,
-        },
+    match operation.policy() {
+        Some(method) => (method.callers == Callers::Anyone).then(|| route_of(method)),
+        None => (operation == Operation::PublicPage).then_some(Route::Store),
     }
 }
 
 /// Whether the operation reports only what every node gossips.
 pub(super) fn is_status(operation: Operation<'_>) -> bool {
-    matches!(
-        operation,
-        Operation::Method {
-            service: MESH,
-            name: "Status" | "Peers"
-        }
-    )
+    (operation.policy()).is_some_and(|method| method.has(MethodFlag::Gossiped))
 }
 
 /// Decides about an operation that needs credentials.
 pub(super) fn route(principal: Principal, operation: Operation<'_>) -> Result<Route, Denial> {
-    let Operation::Method { service, name } = operation else {
+    let Some(method) = operation.policy() else {
         // The store serves its pages without checking tokens.
         return match principal {
             Principal::Anonymous | Principal::Token => Err(Denial::NoCredentials),
@@ -129,37 +60,39 @@ pub(super) fn route(principal: Principal, operation: Operation<'_>) -> Result<Ro
             Principal::Mesh(_) | Principal::FileCertificate => Ok(Route::Store),
         };
     };
-    let is_for_agents = service.starts_with(AGENT_PACKAGE)
-        || service == REPORTING
-        || (service, name) == (FLEET, "UpdateAddresses");
-    let is_for_nodes =
-        (service, name) == (IDENTITY, "Watch") || service.starts_with(SERVICE_PACKAGE);
-    let needs_identity =
-        is_for_agents || is_for_nodes || [IDENTITY, FLEET, FORWARDING].contains(&service);
-    let role = match principal {
-        Principal::Anonymous => return Err(Denial::NoCredentials),
-        _ if (service, name) == (AUTH, "AuthDisable") => return Err(Denial::AuthRequired),
-        Principal::Mesh(role) => role,
-        _ if needs_identity => return Err(Denial::NeedsIdentity),
-        Principal::Token | Principal::FileCertificate => return Ok(Route::Store),
-    };
-    let route = match needs_identity || service == MESH || service == VIEWS {
-        true => Route::Direct,
-        false => Route::Store,
-    };
-    let is_listed = |(listed, names): &(&str, &[&str])| *listed == service && names.contains(&name);
-    match role {
-        Role::Server if !is_for_agents => Ok(route),
-        Role::Admin if !is_for_agents && !is_for_nodes => Ok(route),
-        Role::Viewer | Role::Monitor if MONITOR_METHODS.iter().any(is_listed) => Ok(route),
-        // The service applies the Authorizations.
-        Role::Viewer | Role::Monitor if service == FORWARDING => Ok(route),
-        Role::Monitor if (service, name) == (VIEWS, "Query") => Ok(Route::StatusViews),
-        Role::Viewer if VIEWER_METHODS.iter().any(is_listed) => Ok(route),
-        Role::Agent if is_for_agents || is_for_nodes => Ok(route),
-        Role::Agent if is_status(operation) => Ok(route),
-        Role::Agent if (service, name) == (IDENTITY, "RemoveIdentity") => Ok(route),
-        _ => Err(Denial::Role(role)),
+    match principal {
+        Principal::Anonymous => Err(Denial::NoCredentials),
+        _ if method.callers == Callers::Nobody => Err(Denial::AuthRequired),
+        Principal::Mesh(role) if includes(method.callers, role) => Ok(route_of(method)),
+        Principal::Mesh(Role::Monitor) if method.has(MethodFlag::StatusViews) => {
+            Ok(Route::StatusViews)
+        }
+        Principal::Mesh(role) => Err(Denial::Role(role)),
+        _ if method.has(MethodFlag::Identity) => Err(Denial::NeedsIdentity),
+        Principal::Token | Principal::FileCertificate => Ok(Route::Store),
+    }
+}
+
+fn includes(callers: Callers, role: Role) -> bool {
+    use Role::{Admin, Agent, Monitor, Server, Viewer};
+    match callers {
+        Callers::Anyone => true,
+        Callers::Members => matches!(role, Server | Admin | Viewer | Monitor | Agent),
+        Callers::Monitors => matches!(role, Server | Admin | Viewer | Monitor),
+        Callers::Viewers => matches!(role, Server | Admin | Viewer),
+        Callers::Admins => matches!(role, Server | Admin),
+        Callers::Nodes => matches!(role, Server | Agent),
+        Callers::Agents => role == Agent,
+        Callers::Nobody => false,
+    }
+}
+
+/// The route of a permitted call whose caller is not an etcd user.
+fn route_of(method: MethodPolicy) -> Route {
+    if method.has(MethodFlag::Direct) || method.has(MethodFlag::Identity) {
+        Route::Direct
+    } else {
+        Route::Store
     }
 }
 

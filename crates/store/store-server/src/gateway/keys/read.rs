@@ -30,6 +30,7 @@ use crate::document::failures::FailedReads;
 use crate::gateway::error::full_response;
 use crate::gateway::renderings::Renderings;
 use crate::limits::{KEY_WAITER_BYTES, Limits};
+use crate::methods::MethodPolicy;
 use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
 use crate::request::response::auth_error;
@@ -219,7 +220,7 @@ impl KeyReader {
             let epoch = *self.hub.epochs().borrow();
             let (revision, latest) = {
                 let image = store.image();
-                corruption::check_path(store, RANGE_PATH)?;
+                corruption::check_method(store, MethodPolicy::at(RANGE_PATH))?;
                 if self.hub.is_suspended() {
                     return Err(errors::stopped());
                 }
