@@ -3,12 +3,14 @@
 //! Logs always go to stderr, so that stdout carries only data. Each crate registers its own
 //! metrics.
 
+mod colour;
 mod exposition;
 mod journal;
 mod log_fields;
 mod log_queue;
 mod logging;
 
+pub use colour::{has_colour, is_dumb_terminal};
 pub use exposition::Exposition;
 pub use journal::error_prefix;
 pub use logging::{

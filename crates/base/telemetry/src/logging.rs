@@ -1,6 +1,6 @@
 //! Sets up the process-wide log subscriber and the panic hook.
 
-use std::io::{IsTerminal, Write as _};
+use std::io::Write as _;
 use std::str::FromStr;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::time::SystemTime;
 
+use crate::colour::has_colour;
 use crate::journal::LevelWriter;
 use crate::log_fields::EscapedFields;
 use crate::log_queue::LogQueue;
@@ -88,7 +89,7 @@ pub fn init_logging_at(level: tracing::Level, format: LogFormat) -> Result<(), L
         .with_writer(queue.clone());
     match format {
         LogFormat::Text => lines
-            .with_ansi(std::io::stderr().is_terminal())
+            .with_ansi(has_colour(&std::io::stderr()))
             .fmt_fields(EscapedFields)
             .try_init(),
         LogFormat::Json => lines.json().flatten_event(true).try_init(),

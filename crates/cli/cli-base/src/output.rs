@@ -82,7 +82,7 @@ impl Output<'static> {
     /// Writes to the process's standard output and standard error.
     pub fn standard(format: Format) -> Self {
         let has_progress =
-            format != Format::Json && io::stderr().is_terminal() && !terminal::is_dumb();
+            format != Format::Json && io::stderr().is_terminal() && !telemetry::is_dumb_terminal();
         Self {
             out_terminal: Terminal::of(io::stdout()),
             progress_width: has_progress.then_some(|| terminal::width(io::stderr())),

@@ -1,6 +1,5 @@
 //! What a terminal can show, and the colours of states.
 
-use std::env;
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
 
@@ -33,9 +32,7 @@ impl Terminal {
         if !stream.is_terminal() {
             return None;
         }
-        // An empty value counts as unset (no-color.org).
-        let allows_colour = env::var_os("NO_COLOR").is_none_or(|it| it.is_empty());
-        Some(Self::new(width(stream), allows_colour && !is_dumb()))
+        Some(Self::new(width(stream), telemetry::has_colour(&stream)))
     }
 
     pub(super) fn width(self) -> usize {
@@ -61,11 +58,6 @@ pub(super) fn width(terminal: impl AsFd) -> usize {
         Ok(size) if size.ws_col > 0 => size.ws_col.into(),
         _ => WIDTH_DEFAULT,
     }
-}
-
-/// Whether the terminal understands no escape sequences.
-pub(super) fn is_dumb() -> bool {
-    env::var_os("TERM").is_some_and(|it| it == "dumb")
 }
 
 /// What a colour means.
@@ -96,9 +88,9 @@ impl Tone {
             | "paused"
             | "renewing"
             | "unknown" => Self::Warning,
-            "DOWN" | "EJECTED" | "FAIL" | "FAILED" | "NACK" | "NO QUORUM" | "NODE DOWN"
-            | "REFUSED" | "UNHEALTHY" | "UNREACHABLE" | "aborted" | "expired" | "failed"
-            | "failing" | "reverted" | "revoked" => Self::Bad,
+            "CUT OFF" | "DOWN" | "EJECTED" | "FAIL" | "FAILED" | "NACK" | "NO QUORUM"
+            | "NODE DOWN" | "REFUSED" | "UNHEALTHY" | "UNREACHABLE" | "aborted" | "expired"
+            | "failed" | "failing" | "reverted" | "revoked" => Self::Bad,
             _ => Self::Plain,
         }
     }

@@ -54,7 +54,7 @@ impl Terminal {
     pub(super) fn new() -> io::Result<Self> {
         Ok(Self {
             original: tcgetattr(io::stdin())?,
-            has_colour: variable("NO_COLOR").is_none(),
+            has_colour: telemetry::has_colour(&io::stdout()),
             is_entered: false,
             shown: None,
         })
