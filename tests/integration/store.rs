@@ -15,4 +15,5 @@ mod render;
 mod reverted;
 mod transfer;
 mod unavailable;
+mod voters;
 mod watch;

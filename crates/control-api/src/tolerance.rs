@@ -1,8 +1,8 @@
 //! Computes how many more voter failures the store cluster can survive.
 
-use crate::v1::{ConfigState, NodeStatus, Role, StatusResponse};
+use crate::v1::{ConfigState, NodeStatus, Role, StatusResponse, VoterState};
 
-/// The subject of the warning that a status attaches to an unhealthy voter.
+/// The subject of the warning from which a 0.6 command learns of an unhealthy voter.
 pub const VOTER_WARNING: &str = "unhealthy voter";
 
 /// The subject of the warning of a server whose log was deleted or moved while it ran.
@@ -15,21 +15,31 @@ pub fn has_lost_log(node: &NodeStatus) -> bool {
 
 /// Why a voter does not count towards the failure tolerance although it is not down.
 pub fn voter_problem(node: &NodeStatus) -> Option<&str> {
+    if node.voter_state() != VoterState::Unspecified {
+        return Some(node.voter_problem.as_str()).filter(|it| !it.is_empty());
+    }
     let warning = node.warnings.iter().find(|it| it.about == VOTER_WARNING);
     warning.map(|it| it.fault.as_str())
 }
 
+/// Whether a voter counts towards the failure tolerance.
+pub fn is_working_voter(node: &NodeStatus) -> bool {
+    match node.voter_state() {
+        // The status is from 0.6, or from before the node's promotion.
+        VoterState::Unspecified => {
+            node.state() != ConfigState::Down
+                && node.role() != Role::None
+                && voter_problem(node).is_none()
+        }
+        state => state == VoterState::Working,
+    }
+}
+
 /// The number of `voters` that may fail, besides those that already have, before the store loses
-/// its quorum. A voter with a [`voter_problem`] counts as failed. `None` if there are no voters.
+/// its quorum. `None` if there are no voters.
 pub fn failure_tolerance(status: &StatusResponse, voters: &[u64]) -> Option<usize> {
-    // A node whose store has stopped has no role.
-    let is_up = |node: &&NodeStatus| {
-        voters.contains(&node.id)
-            && node.state() != ConfigState::Down
-            && node.role() != Role::None
-            && voter_problem(node).is_none()
-    };
-    let up = status.nodes.iter().filter(is_up).count();
+    let works = |node: &&NodeStatus| voters.contains(&node.id) && is_working_voter(node);
+    let up = status.nodes.iter().filter(works).count();
     let spare = up.saturating_sub(voters.len() / 2 + 1);
     (!voters.is_empty()).then_some(if status.has_quorum { spare } else { 0 })
 }
@@ -65,6 +75,11 @@ mod tests {
         for (about, expected) in [("name db:5432", 1), (VOTER_WARNING, 0)] {
             let (about, fault) = (about.to_owned(), String::new());
             status.nodes[1].warnings = vec![crate::v1::Warning { about, fault }];
+            assert_eq!(failure_tolerance(&status, &[1, 2, 3]), Some(expected));
+        }
+        status.nodes[1].warnings.clear();
+        for (state, expected) in [(VoterState::Working, 1), (VoterState::DiskFull, 0)] {
+            status.nodes[1].set_voter_state(state);
             assert_eq!(failure_tolerance(&status, &[1, 2, 3]), Some(expected));
         }
     }

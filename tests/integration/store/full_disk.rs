@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use crate::harness::{Mesh, Node, Traffic, Upstream, get, real_timeouts, skein, until, until_some};
 
 /// Whether this user cannot create such a tmpfs, as in most containers.
-fn cannot_mount() -> bool {
+pub(super) fn cannot_mount() -> bool {
     let mut mount = Node::mount_namespace();
     mount.args(["mount", "-t", "tmpfs", "small", "/tmp"]);
     testkit::cannot_run(&mut mount, "this user cannot mount a tmpfs with `unshare`")

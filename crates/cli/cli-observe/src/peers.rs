@@ -25,7 +25,7 @@ pub struct Peers {}
 impl MeshCommand for Peers {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let peers = session.peers().await?;
-        quorum::note_loss(session.store(), output).await;
+        quorum::note_loss(session, output).await;
         output.show(&PeersReport::new(
             peers,
             age::unix_seconds(SystemTime::now()),

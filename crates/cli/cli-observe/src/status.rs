@@ -7,12 +7,14 @@ use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
 use cli_base::client::changes;
+use cli_base::client::cut_off::confirmed_loss;
 use cli_base::client::quorum;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
 use cli_base::output::{Output, StyledReport, TextWriter, age};
 use control_api::{change, v1};
+use mesh_report::quorum::QuorumLoss;
 use mesh_report::sites::SiteLoss;
 use mesh_report::view::Xds;
 use model::{MeshId, NodeId};
@@ -41,6 +43,7 @@ States:
   STALE    has been behind for more than 2 s, does not receive the log, or is still opening its store
   REFUSED  could not apply a resource and kept its previous version; the errors are listed
   UNKNOWN  takes part in Raft, but its gossip does not arrive
+  CUT OFF  runs and responds to this command, but the server without a quorum cannot reach it
   DOWN     has failed or left")]
 pub struct Status {}
 
@@ -57,8 +60,11 @@ impl MeshCommand for Status {
             false => (Vec::new(), None, None),
         };
         let sites = sites::examine(session, &status, &voters).await;
+        let loss = Box::pin(confirmed_loss(session, &status)).await;
         let now = age::unix_seconds(SystemTime::now());
-        let report = StatusReport::new(status, &voters, now).with_rollout(rollout);
+        let report = StatusReport::new(status, &voters, now)
+            .with_rollout(rollout)
+            .with_loss(loss.as_ref());
         output.show(&StatusReport {
             sites,
             xds,
@@ -275,7 +281,7 @@ impl StatusReport {
         Self {
             voters: (!voters.is_empty()).then_some(voters.len()),
             failure_tolerance: control_api::failure_tolerance(&response, voters),
-            quorum_loss: quorum::loss_in(&response).as_ref().map(quorum::summary),
+            quorum_loss: None,
             mesh_id: (response.mesh_id != 0).then_some(MeshId(response.mesh_id)),
             leader: present(response.leader),
             has_quorum: response.has_quorum,
@@ -298,6 +304,16 @@ impl StatusReport {
     fn with_rollout(mut self, rollout: Option<Rollout>) -> Self {
         let revision = Some(self.config_revision);
         self.rollout = rollout.filter(|it| it.is_active() || it.undone_by == revision);
+        self
+    }
+
+    fn with_loss(mut self, loss: Option<&QuorumLoss>) -> Self {
+        self.quorum_loss = loss.map(quorum::summary);
+        for node in &mut self.nodes {
+            if loss.is_some_and(|it| it.is_cut_off(&node.name)) {
+                node.state = "CUT OFF";
+            }
+        }
         self
     }
 

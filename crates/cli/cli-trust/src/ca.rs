@@ -51,7 +51,7 @@ pub struct Status {}
 impl MeshCommand for Status {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let status = rotation::status(session).await?;
-        quorum::note_loss(session.store(), output).await;
+        quorum::note_loss(session, output).await;
         let roots = status.roots.into_iter().map(|root| Root {
             fingerprint: root.fingerprint,
             active: root.active,

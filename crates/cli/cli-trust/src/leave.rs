@@ -54,7 +54,7 @@ impl Leave {
             if let Err(mut error) = registry::remove(&session, &profile.id.to_string()).await
                 && !matches!(agent.renew_unless_removed().await, Ok(false))
             {
-                quorum::explain(session.store(), &mut error).await;
+                quorum::explain_in(&session, &mut error).await;
                 return Err(error);
             }
         }

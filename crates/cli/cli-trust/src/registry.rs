@@ -42,7 +42,7 @@ pub struct List {}
 impl MeshCommand for List {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let identities = list(session).await?.into_iter().map(Entry::from).collect();
-        quorum::note_loss(session.store(), output).await;
+        quorum::note_loss(session, output).await;
         output.show(&ListReport { identities })
     }
 }

@@ -1,6 +1,10 @@
 //! The words for a lost quorum, which commands, `doctor` and the dashboard share.
 
+mod views;
+
 use std::fmt;
+
+const NETWORK_REMEDY: &str = "repair the network between the servers' peer and gossip ports";
 
 /// One voter, as a node without a quorum sees it.
 #[derive(Debug, Clone, Copy)]
@@ -20,6 +24,11 @@ pub struct QuorumLoss {
     down: Vec<String>,
     without_log: Vec<String>,
     running: usize,
+    /// The voters that run although `reporter` has lost contact with them.
+    cut_off: Vec<String>,
+    reporter: String,
+    /// Whether one of those has a quorum.
+    is_quorum_elsewhere: bool,
 }
 
 impl QuorumLoss {
@@ -40,14 +49,47 @@ impl QuorumLoss {
         loss
     }
 
-    /// Whether too many voters are down or without a log for an election to help.
+    /// Records that `voter`, which `reporter` takes for down, has responded to a client.
+    pub fn mark_cut_off(&mut self, reporter: &str, voter: &str, has_quorum: bool) {
+        if let Some(index) = self.down.iter().position(|it| it == voter) {
+            self.cut_off.push(self.down.remove(index));
+            self.cut_off.sort();
+            reporter.clone_into(&mut self.reporter);
+            self.is_quorum_elsewhere |= has_quorum;
+        }
+    }
+
+    /// Whether [`Self::mark_cut_off`] has changed anything.
+    pub fn has_cut_off_voters(&self) -> bool {
+        !self.cut_off.is_empty()
+    }
+
+    /// Whether this voter runs, but is cut off from the node that reports.
+    pub fn is_cut_off(&self, voter: &str) -> bool {
+        self.cut_off.iter().any(|it| it == voter)
+    }
+
+    /// The cause, its effect and its remedy, as every view has them.
+    pub fn notice(&self) -> String {
+        format!("{self}, so reads and writes fail; {}", self.remedy())
+    }
+
+    /// The cause, and its effect on the clients of one server.
+    pub(crate) fn effect_on(&self, server: &str) -> String {
+        format!("{self}, so reads and writes through {server} fail")
+    }
+
+    /// Whether too many voters are down, cut off or without a log for an election to help.
     pub fn lacks_majority(&self) -> bool {
-        let absent = self.down.len() + self.without_log.len();
+        let absent = self.down.len() + self.without_log.len() + self.cut_off.len();
         absent > 0 && self.running <= absent
     }
 
     /// What brings the quorum back.
     pub fn remedy(&self) -> &'static str {
+        if self.has_cut_off_voters() {
+            return self.cut_off_remedy();
+        }
         if !self.without_log.is_empty() {
             return self.lost_log_remedy();
         }
@@ -58,6 +100,19 @@ impl QuorumLoss {
             0 => "start the servers that are down; if they are lost, see `skein recover --help`",
             1 => "start or reconnect it; if it is gone for good, see `skein recover --help`",
             _ => "start or reconnect them; if they are gone for good, see `skein recover --help`",
+        }
+    }
+
+    /// A recovery beside servers that still run would split the mesh.
+    fn cut_off_remedy(&self) -> &'static str {
+        if self.is_quorum_elsewhere {
+            "use another server, because they have a quorum, and repair the network between the servers"
+        } else if !self.without_log.is_empty() {
+            "repair the network between the servers, and restart no server without a log"
+        } else if !self.down.is_empty() {
+            "repair the network between the servers, and start those that are down"
+        } else {
+            NETWORK_REMEDY
         }
     }
 
@@ -87,19 +142,31 @@ impl fmt::Display for QuorumLoss {
             "has lost its log",
             "have lost their logs",
         );
-        match (down, lost) {
-            (None, None) => write!(f, "no quorum"),
-            (Some(cause), None) | (None, Some(cause)) => write!(f, "no quorum: {cause}"),
-            (Some(down), Some(lost)) => write!(f, "no quorum: {down}, and {lost}"),
+        let cut_off = list(&self.cut_off).map(|names| {
+            let verb = if self.cut_off.len() == 1 { "is" } else { "are" };
+            format!(
+                "{} is cut off from {names}, which {verb} running",
+                self.reporter
+            )
+        });
+        let causes = Vec::from_iter([down, lost, cut_off].into_iter().flatten());
+        if causes.is_empty() {
+            return write!(f, "no quorum");
         }
+        write!(f, "no quorum: {}", causes.join(", and "))
     }
 }
 
 fn clause(names: &[String], singular: &str, plural: &str) -> Option<String> {
+    let predicate = if names.len() == 1 { singular } else { plural };
+    Some(format!("{} {predicate}", list(names)?))
+}
+
+fn list(names: &[String]) -> Option<String> {
     match names {
         [] => None,
-        [only] => Some(format!("{only} {singular}")),
-        [others @ .., last] => Some(format!("{} and {last} {plural}", others.join(", "))),
+        [only] => Some(only.clone()),
+        [others @ .., last] => Some(format!("{} and {last}", others.join(", "))),
     }
 }
 
@@ -155,6 +222,32 @@ mod tests {
                 remedy.starts_with(start) && remedy.ends_with(end),
                 "{loss:?}: {remedy}"
             );
+        }
+    }
+
+    #[test]
+    fn a_voter_that_is_cut_off_is_not_down_and_rules_out_a_recovery() {
+        for (down, lost, has_quorum, remedy) in [
+            (1, 0, false, "gossip ports"),
+            (1, 0, true, "use another server"),
+            (3, 0, false, "start those that are down"),
+            (2, 1, false, "restart no server without a log"),
+        ] {
+            let mut loss = with_lost_logs(5, down, lost);
+            let lacked_majority = loss.lacks_majority();
+            loss.mark_cut_off("m5", "m4", true);
+            assert!(!loss.has_cut_off_voters(), "m4 was not taken for down");
+            loss.mark_cut_off("m5", "m1", has_quorum);
+            let notice = loss.notice();
+            assert!(
+                notice.contains("m5 is cut off from m1, which is running"),
+                "{notice}"
+            );
+            assert!(
+                notice.contains(remedy) && !notice.contains("recover"),
+                "{notice}"
+            );
+            assert_eq!(loss.lacks_majority(), lacked_majority);
         }
     }
 

@@ -14,7 +14,7 @@ import { url } from "./router.js";
 const STATES = [
   ["ok", ["ok", "healthy", "synced", "passed", "completed", "created"]],
   ["warn", ["warning", "degraded", "stale", "ejected", "paused", "confirming", "aborted", "promoted"]],
-  ["bad", ["error", "failure", "failing", "failed", "unhealthy", "refused", "down", "reverted", "deleted"]],
+  ["bad", ["error", "failure", "failing", "failed", "unhealthy", "refused", "down", "cut off", "reverted", "deleted"]],
   ["info", ["info", "running", "waiting", "changed"]],
 ];
 

@@ -165,7 +165,14 @@ def full_store(bed: Testbed) -> Batch:
 
 def little_memory(bed: Testbed) -> Batch:
     incidents = [
-        Incident("a server keeps crashing", "node-crashing", "n2", faults.crash_loop(bed.n2)),
+        Incident(
+            "a server keeps crashing",
+            "node-crashing",
+            "n2",
+            faults.crash_loop(bed.n2),
+            # It does not count as a voter in the first minute after each start.
+            side_effects=[("quorum-at-risk", "store")],
+        ),
         Incident("an agent keeps crashing", "node-crashing", "a1", faults.crash_loop(bed.a1), agent=bed.a1),
         # Last, because it is unknown while its node restarts.
         Incident("the store outgrows the memory", "quota-exceeds-memory", "n2", faults.outgrown_memory(bed, bed.n2)),

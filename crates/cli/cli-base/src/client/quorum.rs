@@ -13,11 +13,13 @@ use store_client::outage::{Reach, reach};
 use store_client::{CallChannel, Client};
 use tokio::time::{Instant, sleep};
 
+use crate::client::cut_off::confirmed_loss;
+use crate::client::session::Session;
 use crate::error::{CommandError, ErrorKind};
 use crate::output::Output;
 
 /// The limit for each request of a diagnosis.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a diagnosis waits for a leader while one may still be elected.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -40,20 +42,32 @@ enum Diagnosis {
 /// If `error` is due to an unavailable store, adds the cause and the remedy. Its kind stays. Returns
 /// whether the cause is that no endpoint responds.
 pub async fn explain(store: &Client, error: &mut CommandError) -> bool {
+    explain_with(store, None, error).await
+}
+
+/// Like [`explain`], but also tells the servers that are cut off from those that are down.
+pub async fn explain_in(session: &Session, error: &mut CommandError) -> bool {
+    explain_with(session.store(), Some(session), error).await
+}
+
+async fn explain_with(store: &Client, session: Option<&Session>, error: &mut CommandError) -> bool {
     if !matches!(
         error.kind,
         ErrorKind::Unreachable | ErrorKind::OutcomeUnknown
     ) {
         return false;
     }
-    let diagnosis = Box::pin(diagnose(store)).await;
+    let diagnosis = Box::pin(diagnose(store, session)).await;
     error.message = diagnosis.describe(error);
     matches!(diagnosis, Diagnosis::Unreachable)
 }
 
 /// Reports a lost quorum, for a command that succeeds without one.
-pub async fn note_loss(store: &Client, output: &mut Output<'_>) {
-    let loss = status(store).await.as_ref().and_then(loss_in);
+pub async fn note_loss(session: &Session, output: &mut Output<'_>) {
+    let Some(status) = status(session.store()).await else {
+        return;
+    };
+    let loss = Box::pin(confirmed_loss(session, &status)).await;
     if let Some(loss) = loss.filter(QuorumLoss::lacks_majority) {
         output.note(&summary(&loss));
     }
@@ -80,7 +94,7 @@ pub fn summary(loss: &QuorumLoss) -> String {
     format!("{loss}; {}; {LOCAL_READS}", loss.remedy())
 }
 
-async fn diagnose(store: &Client) -> Diagnosis {
+async fn diagnose(store: &Client, session: Option<&Session>) -> Diagnosis {
     let deadline = Instant::now() + ELECTION_WAIT;
     let mut leaderless = None;
     loop {
@@ -96,7 +110,13 @@ async fn diagnose(store: &Client) -> Diagnosis {
             // The server lags, which the probe also reports as a missing leader.
             Some(status) if status.has_quorum => return Diagnosis::Responding,
             Some(status) => match loss_in(&status) {
-                Some(loss) if loss.lacks_majority() => return Diagnosis::NoQuorum(loss),
+                Some(loss) if loss.lacks_majority() => {
+                    let confirmed = match session {
+                        Some(session) => confirmed_loss(session, &status).await,
+                        None => None,
+                    };
+                    return Diagnosis::NoQuorum(confirmed.unwrap_or(loss));
+                }
                 _ => Diagnosis::NoLeader,
             },
             None => Diagnosis::NoStatus,
@@ -105,7 +125,7 @@ async fn diagnose(store: &Client) -> Diagnosis {
     }
 }
 
-async fn status(store: &Client) -> Option<StatusResponse> {
+pub(super) async fn status(store: &Client) -> Option<StatusResponse> {
     let call = |channel: CallChannel| async move {
         let mut mesh = MeshClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         Ok(mesh.status(StatusRequest {}).await?.into_inner())

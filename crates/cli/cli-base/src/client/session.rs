@@ -97,7 +97,7 @@ fn run_boxed(
             return Ok(());
         };
         explain_full_store(&session.client, &mut error).await;
-        let is_unreachable = quorum::explain(&session.client, &mut error).await;
+        let is_unreachable = quorum::explain_in(&session, &mut error).await;
         let is_default = options.endpoints.is_empty()
             && session.tls.is_none()
             && session.endpoints == [DEFAULT_ENDPOINT];

@@ -40,7 +40,7 @@ impl MeshCommand for Status {
             limit: if self.all { 0 } else { 1 },
         };
         let found = changes::rollouts(session, request).await?.rollouts;
-        quorum::note_loss(session.store(), output).await;
+        quorum::note_loss(session, output).await;
         let mut rollouts: Vec<_> = found.into_iter().map(Rollout::from).collect();
         if self.all {
             return output.show(&ListReport { rollouts });

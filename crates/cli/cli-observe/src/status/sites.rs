@@ -25,9 +25,7 @@ pub(super) async fn examine(
             zone: &node.zone,
             is_healthy_voter: status.has_quorum
                 && voters.contains(&node.id)
-                && node.state() != v1::ConfigState::Down
-                && node.role() != v1::Role::None
-                && control_api::voter_problem(node).is_none(),
+                && control_api::is_working_voter(node),
             is_reachable: (node.warnings.iter())
                 .all(|it| it.about != sites::INBOUND && it.about != sites::SERVICE_PORT),
         }

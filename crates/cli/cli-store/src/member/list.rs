@@ -34,7 +34,7 @@ impl MeshCommand for Members {
         let status = session.store().status().await?;
         let others = identities::non_members(session, &members).await?;
         let agents = others.into_iter().filter(|it| it.role() == Role::Agent);
-        quorum::note_loss(session.store(), output).await;
+        quorum::note_loss(session, output).await;
         output.show(&MembersReport {
             agents: agents.map(AgentLine::from).collect(),
             ..MembersReport::new(members, status.leader, status.raft_term)

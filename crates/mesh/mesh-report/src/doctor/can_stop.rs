@@ -2,16 +2,10 @@
 //! responded count as survivors.
 
 use super::check::Check;
-use super::facts::{Facts, NodeFacts, NodeRole};
-use super::nodes::CRASHES_MIN;
+use super::facts::{Facts, NodeFacts};
 use super::ports;
 use crate::report::{DialTarget, Port};
 use crate::view::{Finding, InstanceHealth, InstanceRow, Outcome, ServiceInstances};
-
-/// A voter that keeps crashing counts again once it has run for this many of its intervals between
-/// crashes, and at least for this long.
-const STABLE_INTERVALS: u64 = 2;
-const STABLE_SECS_MIN: u64 = 60;
 
 /// Runs the checks for stopping the node `name`. It can stop unless one of them fails.
 pub fn examine_stop(facts: &Facts, services: &[ServiceInstances], name: &str) -> Vec<Finding> {
@@ -34,19 +28,13 @@ struct Stop<'a> {
 impl Stop<'_> {
     fn quorum(&self) -> Check {
         let (mut check, facts, name) = (Check::new("quorum"), self.facts, self.name);
-        let voters = || facts.nodes.iter().filter(|it| it.role == NodeRole::Voter);
-        let others = || voters().filter(|it| it.name != name);
-        let problem = |node: &NodeFacts| {
-            let problem = node
-                .voter_problem
-                .clone()
-                .or_else(|| own_problem(node))
-                .or_else(|| self.obstacle(node, Port::Peer))
-                .or_else(|| crash_loop(node))?;
-            Some(format!("; {}: {problem}", node.name))
-        };
-        let problems: Vec<_> = others().filter_map(problem).collect();
-        let (left, needed) = (others().count() - problems.len(), facts.voters / 2 + 1);
+        let voters = facts.voter_states();
+        let others = || voters.iter().filter(|(node, _)| node.name != name);
+        let faulty = others().filter(|(_, state)| state.is_faulty());
+        let problems =
+            Vec::from_iter(faulty.map(|(node, state)| format!("; {}: {state}", node.name)));
+        let left = others().filter(|(_, state)| state.is_working()).count();
+        let needed = facts.voters / 2 + 1;
         let summary = format!(
             "healthy voters without {name}: {left} of {}, and the quorum is {needed}",
             facts.voters
@@ -60,7 +48,7 @@ impl Stop<'_> {
             fail(message, "run `skein doctor`, or ask another server");
         } else if facts.is_changing_voters {
             fail("the voters are being changed".to_owned(), "try again");
-        } else if voters().all(|it| it.name != name) {
+        } else if voters.iter().all(|(node, _)| node.name != name) {
             return check.finish(format!("{name} is not a voter"));
         } else if left < needed {
             let remedy = match problems.is_empty() {
@@ -104,53 +92,29 @@ impl Stop<'_> {
             Some(_) if instance.state != InstanceHealth::Healthy => {
                 "its instance is not known to be healthy".to_owned()
             }
-            Some(host) => self.obstacle(host, Port::Service)?,
+            Some(host) => self.obstacle(host)?,
         };
         Some(format!("; {}: {problem}", instance.node))
     }
 
-    /// Why the remaining nodes cannot rely on this port of `node`.
-    fn obstacle(&self, node: &NodeFacts, port: Port) -> Option<String> {
-        if node.is_down || node.probe.is_none() {
-            return Some(format!(
-                "it {}",
-                node.missing.as_deref().unwrap_or("did not respond")
-            ));
+    /// Why the remaining nodes cannot rely on the service port of `node`.
+    fn obstacle(&self, node: &NodeFacts) -> Option<String> {
+        if node.probe.is_none() {
+            let reason = node.missing.as_deref().unwrap_or("did not respond");
+            return Some(format!("it {reason}"));
         }
         let target = DialTarget {
-            port,
+            port: Port::Service,
             node: node.name.clone(),
         };
         let dials = || self.dials.get(&target).into_iter().flatten();
-        let depends_on_it = |from: &NodeFacts| {
-            let votes = from.role == NodeRole::Voter && from.voter_problem.is_none();
-            from.name != self.name && (votes || port != Port::Peer)
-        };
         let mut failed = dials().filter(|(_, dial)| dial.error.is_some());
-        if let Some((from, _)) = failed.find(|(from, _)| depends_on_it(from)) {
-            return Some(format!("{} cannot reach its {port} port", from.name));
+        if let Some((from, _)) = failed.find(|(from, _)| from.name != self.name) {
+            return Some(format!("{} cannot reach its service port", from.name));
         }
-        // A server's response came from its peer port. The measuring node may be the only one that
-        // can dial, while the others run 0.2.
-        let is_reached = port == Port::Peer
-            || node.name == self.facts.measured_from
-            || dials().any(|(_, dial)| dial.error.is_none());
-        (!is_reached).then(|| format!("no node has reached its {port} port"))
+        // The measuring node may be the only one that can dial, while the others run 0.2.
+        let is_reached =
+            node.name == self.facts.measured_from || dials().any(|(_, dial)| dial.error.is_none());
+        (!is_reached).then(|| "no node has reached its service port".to_owned())
     }
-}
-
-/// What a voter has just reported about itself. Gossip may not have delivered it yet.
-fn own_problem(node: &NodeFacts) -> Option<String> {
-    let vitals = node.probe?.vitals;
-    let is_absent = vitals.store.is_none() || vitals.is_out_of_raft;
-    is_absent.then(|| "its current process takes no part in Raft".to_owned())
-}
-
-/// A voter that works at this moment may crash again while the other one is stopped.
-fn crash_loop(node: &NodeFacts) -> Option<String> {
-    let crashes = node.crashes.filter(|it| it.count >= CRASHES_MIN)?;
-    let needed = STABLE_SECS_MIN.max(crashes.interval_secs.saturating_mul(STABLE_INTERVALS));
-    let uptime = crashes.uptime_secs;
-    (uptime < needed)
-        .then(|| format!("it keeps crashing, and has run for only {uptime} s of {needed} s"))
 }

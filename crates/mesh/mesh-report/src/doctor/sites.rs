@@ -1,7 +1,7 @@
 //! The check that the mesh survives the loss of each site. It yields nothing without several zones.
 
 use super::check::Check;
-use super::facts::{Facts, NodeRole};
+use super::facts::Facts;
 use super::ports;
 use crate::report::{DialTarget, Port};
 use crate::sites::{SiteNode, losses, summary};
@@ -15,11 +15,10 @@ pub(super) fn check(facts: &Facts) -> Check {
             node: node.name.clone(),
         };
         let mut dials = dials.get(&target).into_iter().flatten();
-        let votes = node.role == NodeRole::Voter && node.voter_problem.is_none();
         SiteNode {
             name: &node.name,
             zone: &node.zone,
-            is_healthy_voter: votes && facts.has_quorum && !node.is_down,
+            is_healthy_voter: facts.voter_state(node).is_some_and(|it| it.is_working()),
             is_reachable: !node.only_dials_out && dials.all(|(_, it)| it.error.is_none()),
         }
     });

@@ -5,6 +5,7 @@ use super::facts::{Facts, NodeFacts, NodeRole};
 use crate::problem::Code;
 use crate::quorum::{QuorumLoss, Voter};
 use crate::view::Outcome;
+use crate::voter::VoterState;
 
 /// The highest acceptable bucket for the 99th percentile of syncs. etcd recommends 10 ms.
 const FSYNC_WARNING_MS: u64 = 16;
@@ -26,11 +27,11 @@ const FAILED_CALLS_PERCENT: u64 = 5;
 
 pub(super) fn quorum(facts: &Facts) -> Check {
     let mut check = Check::new("quorum");
-    let (voters, tolerance) = (facts.voters, facts.failure_tolerance);
+    let (voters, tolerance) = (facts.voters, facts.failure_tolerance());
     let from = &facts.measured_from;
     if !facts.mesh_has_quorum() {
         let loss = quorum_loss(facts);
-        let message = format!("{loss}, so reads and writes through {from} fail");
+        let message = loss.effect_on(from);
         let remedy = loss.remedy();
         check.add(Code::NoQuorum, Outcome::Failure, None, message, remedy);
     } else if !facts.has_quorum {
@@ -44,8 +45,14 @@ pub(super) fn quorum(facts: &Facts) -> Check {
     } else if tolerance == 0 {
         add_no_tolerance(&mut check, facts);
     }
-    for node in facts.live_nodes() {
-        add_unhealthy_voter(&mut check, facts, node);
+    for (node, state) in facts.voter_states() {
+        if has_own_problem(&state) {
+            let message = format!("does not count as a voter: {state}");
+            let remedy = "stop no other server until it counts again";
+            check.advise(Outcome::Warning, Some(node), message, remedy);
+        } else if is_unhealthy(&state) {
+            add_unhealthy_voter(&mut check, facts, node, &state);
+        }
     }
     if facts.quota_percent >= 80 {
         let mut message = format!("the store uses {} % of its quota", facts.quota_percent);
@@ -85,11 +92,25 @@ pub(super) fn lost_log_remedy(facts: &Facts) -> &'static str {
     }
 }
 
-fn add_unhealthy_voter(check: &mut Check, facts: &Facts, node: &NodeFacts) {
-    let Some(problem) = &node.voter_problem else {
-        return;
-    };
-    let mut message = format!("does not count as a voter: {problem}");
+/// Whether another check reports the cause, as `disk-full`, `node-crashing` or `node-unexamined`.
+fn has_own_problem(state: &VoterState) -> bool {
+    matches!(
+        state,
+        VoterState::DiskFull | VoterState::Crashing { .. } | VoterState::Unresponsive(_)
+    )
+}
+
+fn is_unhealthy(state: &VoterState) -> bool {
+    state.is_faulty() && *state != VoterState::Down && !has_own_problem(state)
+}
+
+/// Whether the quorum's check reports `node` as a running voter that takes no proper part in Raft.
+pub(super) fn is_unhealthy_voter(facts: &Facts, node: &NodeFacts) -> bool {
+    facts.voter_state(node).as_ref().is_some_and(is_unhealthy)
+}
+
+fn add_unhealthy_voter(check: &mut Check, facts: &Facts, node: &NodeFacts, state: &VoterState) {
+    let mut message = format!("does not count as a voter: {state}");
     let remedy = if node.has_lost_log {
         lost_log_remedy(facts)
     } else {

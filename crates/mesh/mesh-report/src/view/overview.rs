@@ -70,7 +70,7 @@ pub struct NodeRow {
     /// `leader`, `follower`, `learner`, `candidate`, `agent` or `none`.
     pub role: String,
     /// `synced`, `waiting` (for a roll-out), `stale`, `refused`, `unhealthy` (as a voter),
-    /// `unknown` or `down`.
+    /// `unknown` or `down`. Without a quorum, `skein ui` also reports `cut off`.
     pub state: String,
     /// Its zone, or empty.
     pub zone: String,

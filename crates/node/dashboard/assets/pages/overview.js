@@ -79,7 +79,7 @@ function tile({ title, tone, href }, figure, note) {
 /** @param {Overview} data */
 function quorumTile({ has_quorum, failure_tolerance: spare, voters, leader, nodes }) {
   const head = (/** @type {Tone} */ tone) => ({ title: "Quorum", href: "doctor", tone });
-  const failed = ["down", "unhealthy"].flatMap((state) => {
+  const failed = ["down", "cut off", "unhealthy"].flatMap((state) => {
     const names = nodes.filter((node) => node.role !== "agent" && node.state === state).map((node) => node.name);
     return names.length > 0 ? `${format.some(names, 3)} ${names.length > 1 ? "are" : "is"} ${state}` : [];
   });
@@ -100,7 +100,7 @@ function quorumTile({ has_quorum, failure_tolerance: spare, voters, leader, node
 function nodesTile({ nodes }) {
   const count = (/** @type {string} */ state) => nodes.filter((node) => node.state === state).length;
   const states = [...new Set(nodes.map((node) => node.state))].sort();
-  const tone = count("down") + count("refused") > 0 ? "bad" : count("stale") > 0 ? "warn" : "ok";
+  const tone = count("down") + count("cut off") + count("refused") > 0 ? "bad" : count("stale") > 0 ? "warn" : "ok";
   return tile(
     { title: "Nodes", tone, href: url("events", { kind: "node" }) },
     `${format.whole(nodes.length - count("down"))} of ${format.whole(nodes.length)} up`,

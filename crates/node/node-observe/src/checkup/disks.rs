@@ -14,6 +14,7 @@ pub(super) struct Directory {
     path: PathBuf,
     /// The space that it needs besides that for a snapshot.
     reserve_bytes: u64,
+    holds_data: bool,
 }
 
 impl Directory {
@@ -22,6 +23,14 @@ impl Directory {
             description: format!("{purpose} directory {}", path.display()),
             path: path.to_owned(),
             reserve_bytes,
+            holds_data: false,
+        }
+    }
+
+    pub(super) fn of_data(path: &Path, reserve_bytes: u64) -> Self {
+        Self {
+            holds_data: true,
+            ..Self::new("data", path, reserve_bytes)
         }
     }
 
@@ -32,6 +41,7 @@ impl Directory {
         let measured = timeout(limit, blocking::run_detached(&self.description, measure));
         let mut disk = Disk {
             directory: self.description.clone(),
+            holds_data: Some(self.holds_data),
             needed_bytes: self.reserve_bytes + snapshot_bytes,
             ..Disk::default()
         };

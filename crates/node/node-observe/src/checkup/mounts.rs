@@ -38,6 +38,7 @@ async fn probe(purpose: &str, path: PathBuf, limit: Duration) -> Option<Disk> {
     let is_late = timeout(limit, call).await.is_err();
     is_late.then(|| Disk {
         directory: description,
+        holds_data: Some(false),
         error: Some(blocking::UNRESPONSIVE.to_owned()),
         ..Disk::default()
     })

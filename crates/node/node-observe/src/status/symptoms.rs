@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use mesh_report::report::{
@@ -22,6 +23,8 @@ use crate::status::process;
 
 /// The totals are kept at this interval, for [`HOUR`].
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// For how long calls that began without a quorum may still fail after its return.
+const QUORUM_GRACE: Duration = Duration::from_secs(5);
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -34,6 +37,8 @@ pub struct SymptomsPart {
     pub(crate) calls: Mutex<Option<CallMetrics>>,
     pub(crate) key_owners: Mutex<Option<Arc<KeyOwners>>>,
     pub(crate) failed_reads: Mutex<FailedReads>,
+    /// The number of failed calls at the end of the latest loss of the quorum; the maximum during one.
+    explained_failures: AtomicU64,
     /// Oldest first.
     samples: Mutex<VecDeque<(Instant, Totals)>>,
 }
@@ -92,6 +97,8 @@ impl ReportPart for SymptomsPart {
             );
             let interval = options.corruption_check_interval.filter(|_| verified > 0);
             let age_secs = (report.time_ms / 1000).saturating_sub(verified);
+            let explained = self.explained_failures.load(Ordering::Relaxed);
+            let unexplained = totals.failed_calls.saturating_sub(explained);
             StoreSymptoms {
                 quota_bytes: options.limits.quota_bytes,
                 memory_bytes: process::memory_limit(),
@@ -99,7 +106,7 @@ impl ReportPart for SymptomsPart {
                 repairs: increase(HOUR, |it| it.repairs),
                 missed_checks: interval.map_or(0, |it| age_secs / it.max(MINUTE).as_secs()),
                 calls: increase(MINUTE, |it| it.calls),
-                failed_calls: increase(MINUTE, |it| it.failed_calls),
+                failed_calls: increase(MINUTE, |it| it.failed_calls).min(unexplained),
             }
         });
         if symptoms.store.is_some() {
@@ -135,7 +142,23 @@ impl SymptomsPart {
             calls: Mutex::default(),
             failed_reads: Mutex::default(),
             key_owners: Mutex::default(),
+            explained_failures: AtomicU64::new(0),
             samples: Mutex::default(),
+        }
+    }
+
+    /// Keeps the calls that fail for lack of a quorum from becoming a problem of their own, which
+    /// would outlast its cause. Returns when the store closes.
+    pub(crate) async fn follow_quorum(&self) {
+        let mut raft = self.status.sources.store.opened().await.status_watch();
+        while raft.wait_for(|it| !it.quorum).await.is_ok() {
+            self.explained_failures.store(u64::MAX, Ordering::Relaxed);
+            if raft.wait_for(|it| it.quorum).await.is_err() {
+                return;
+            }
+            tokio::time::sleep(QUORUM_GRACE).await;
+            let failed = self.totals(None).failed_calls;
+            self.explained_failures.store(failed, Ordering::Relaxed);
         }
     }
 

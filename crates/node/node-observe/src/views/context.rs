@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use control_api::v1;
 use mesh_report::quorum::{QuorumLoss, Voter};
 use mesh_report::view::{MissingNode, Origin, ViewError};
+use mesh_report::voter::Evidence;
 use node_base::state::active_config::ActiveConfig;
 use node_base::state::info::NodeInfo;
 use node_base::state::store::StoreHandle;
@@ -47,6 +48,8 @@ pub(super) struct Context {
     pub(super) origin: Origin,
     pub(super) status: v1::StatusResponse,
     pub(super) raft: RaftStatus,
+    /// The evidence about each of `raft.voters`. Empty on an agent.
+    pub(super) voters: Vec<Evidence>,
     pub(super) failure_tolerance: Option<usize>,
     /// The newest local image, which may lag without a quorum. `None` while the store is not open.
     pub(super) image: Option<Image>,
@@ -59,6 +62,7 @@ impl Context {
         let MeshHealth {
             status,
             raft,
+            voters,
             failure_tolerance,
         } = sources.status.mesh_health();
         let store = sources.store.get();
@@ -72,6 +76,7 @@ impl Context {
                 quorum_loss: quorum_loss(&status, &raft),
             },
             raft,
+            voters,
             failure_tolerance,
             status,
             image: store.map(|store| store.image()),
@@ -128,8 +133,7 @@ fn quorum_loss(status: &v1::StatusResponse, raft: &RaftStatus) -> Option<String>
         is_down: voter.state() == v1::ConfigState::Down,
         has_lost_log: control_api::has_lost_log(voter),
     }));
-    let describe = || format!("{loss}, so reads and writes fail; {}", loss.remedy());
-    loss.lacks_majority().then(describe)
+    loss.lacks_majority().then(|| loss.notice())
 }
 
 /// The labels of a node that does not respond may be unknown.
