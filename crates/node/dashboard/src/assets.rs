@@ -11,62 +11,8 @@ pub(crate) const HTML: &str = "text/html; charset=utf-8";
 pub(crate) const DENIED: &str = include_str!("../assets/denied.html");
 const INDEX: &str = include_str!("../assets/index.html");
 
-macro_rules! embed {
-    ($($path:literal,)*) => {
-        &[$(($path, include_str!(concat!("../assets/", $path)))),*]
-    };
-}
-
-/// The paths below `assets/`, and their content.
-const FILES: &[(&str, &str)] = embed![
-    "chart.js",
-    "controls.js",
-    "css/graph.css",
-    "css/pages.css",
-    "css/shell.css",
-    "css/theme.css",
-    "css/widgets.css",
-    "dom.js",
-    "format.js",
-    "icon.svg",
-    "icons.js",
-    "main.js",
-    "page.js",
-    "pages.js",
-    "pages/certificates.js",
-    "pages/config.js",
-    "pages/doctor.js",
-    "pages/endpoints.js",
-    "pages/errors.js",
-    "pages/events.js",
-    "pages/explain.js",
-    "pages/graph-details.js",
-    "pages/graph-drawing.js",
-    "pages/graph-keys.js",
-    "pages/graph.js",
-    "pages/history.js",
-    "pages/impact.js",
-    "pages/keys-change.js",
-    "pages/keys-editor.js",
-    "pages/keys-history.js",
-    "pages/keys.js",
-    "pages/overview.js",
-    "pages/rollout-card.js",
-    "pages/rollouts.js",
-    "pages/services-drawing.js",
-    "pages/services-keys.js",
-    "pages/services-settings.js",
-    "pages/services.js",
-    "pages/source.js",
-    "pages/store.js",
-    "pages/top.js",
-    "pages/xds.js",
-    "poller.js",
-    "router.js",
-    "shell.js",
-    "theme.js",
-    "widgets.js",
-];
+/// The paths, which start with `assets/`, and their content. `build.rs` lists them.
+const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
 
 /// One embedded file.
 pub(crate) struct Asset {
@@ -76,13 +22,13 @@ pub(crate) struct Asset {
 
 /// Returns the file for a path below `/ui/`. Each view has a page, and all pages are one document.
 pub(crate) fn find(path: &str) -> Option<Asset> {
-    let Some(path) = path.strip_prefix("assets/") else {
+    if !path.starts_with("assets/") {
         let is_page = ["", KEYS, STORE].contains(&path) || path.parse::<ViewName>().is_ok();
         return is_page.then_some(Asset {
             content_type: HTML,
             text: INDEX,
         });
-    };
+    }
     let &(_, text) = FILES.iter().find(|(name, _)| *name == path)?;
     let content_type = match path.rsplit('.').next() {
         Some("js") => "text/javascript; charset=utf-8",
