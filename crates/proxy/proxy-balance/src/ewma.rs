@@ -1,8 +1,9 @@
 //! Peak EWMA, as in Finagle and Linkerd: a moving average of response time that jumps to peaks
 //! immediately and decays slowly.
 //!
-//! A failure without a response is no latency, or an outage would outlast its end by a minute. It
-//! suspends the endpoint briefly instead.
+//! An outage is not latency, or it would outlast its end by a minute. Instead, the endpoint is
+//! suspended, one request then tests it, and that response replaces the estimate. Each test that loses
+//! its request lengthens the suspension: in time for a busy site, and in picks for a quiet one.
 
 use std::time::{Duration, Instant};
 
@@ -12,8 +13,16 @@ const DECAY: Duration = Duration::from_secs(10);
 const DEFAULT_LATENCY: Duration = Duration::from_millis(30);
 /// The minimum estimate. At zero, in-flight requests would no longer affect the cost.
 const FLOOR: Duration = Duration::from_micros(100);
-/// The least time for which an attempt without a response suspends its endpoint. The most is [`DECAY`].
+/// The least time for which an attempt without a response suspends its endpoint.
 const SUSPENSION_MIN: Duration = Duration::from_secs(1);
+/// The longest suspension, which an outage reaches after two minutes.
+const SUSPENSION_MAX: Duration = Duration::from_secs(60);
+/// How many picks pass over an endpoint after it has lost a request, a test, and any further test.
+const SKIPS: [u8; 3] = [4, 24, 64];
+/// A response that exceeds the estimate by more than this is a stall.
+const STALL: Duration = Duration::from_secs(1);
+/// A stall is an outage, unless it follows another before the endpoint has worked for this long.
+const STALL_MEMORY: Duration = Duration::from_secs(30);
 /// The weight of one request in the failure rate. A healthy endpoint counts as failing after four
 /// consecutive failures.
 const FAILURE_ALPHA: f64 = 0.2;
@@ -28,10 +37,39 @@ pub struct Ewma {
     measured: bool,
     /// The moving average of the share of error responses.
     failure_rate: f64,
-    /// Set from a failure without a response until the next response.
-    suspended_until: Option<Instant>,
+    /// Set from a failure without a response, or a stall, until the next response.
+    outage: Option<Outage>,
+    stalled_at: Option<Instant>,
     /// Attempts that started earlier have measured an outage.
     counts_from: Option<Instant>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Outage {
+    since: Instant,
+    /// The suspension lasts until then, and until `skips` further picks have passed over the endpoint.
+    until: Instant,
+    skips: u8,
+    lost_tests: u8,
+    /// When a pick last found the endpoint idle, which is when any test in flight started.
+    idle_at: Instant,
+}
+
+impl Outage {
+    fn new(now: Instant) -> Self {
+        Self {
+            since: now,
+            until: now,
+            skips: 0,
+            lost_tests: 0,
+            idle_at: now,
+        }
+    }
+
+    /// The suspension after a test that is lost at `failed_at`: half of the outage so far.
+    fn back_off(&self, failed_at: Instant) -> Duration {
+        (failed_at.saturating_duration_since(self.since) / 2).clamp(DECAY, SUSPENSION_MAX)
+    }
 }
 
 impl Ewma {
@@ -52,7 +90,8 @@ impl Ewma {
             updated_at: now,
             measured: false,
             failure_rate: 0.0,
-            suspended_until: None,
+            outage: None,
+            stalled_at: None,
             counts_from: None,
         }
     }
@@ -71,7 +110,8 @@ impl Ewma {
             .is_none_or(|from| took <= now.saturating_duration_since(from))
     }
 
-    /// Records a response after `took`. A sample above the estimate replaces it.
+    /// Records a response after `took`. A sample above the estimate replaces it, unless it is a
+    /// single stall.
     pub fn observe(&mut self, took: Duration, now: Instant) {
         if self.counts(took, now) {
             self.record(took, false, now);
@@ -81,39 +121,66 @@ impl Ewma {
     fn record(&mut self, took: Duration, failed: bool, now: Instant) {
         self.failure_rate = self.failure_rate(now);
         self.failure_rate += FAILURE_ALPHA * (f64::from(u8::from(failed)) - self.failure_rate);
-        let took = took.as_secs_f64();
         let old = self.decay_factor(now);
-        self.seconds = if took >= self.seconds || !self.measured {
+        self.updated_at = now;
+        let took = took.as_secs_f64();
+        if took <= self.seconds + STALL.as_secs_f64() {
+            self.stalled_at.take_if(|at| *at + STALL_MEMORY <= now);
+        } else if self.stalled_at.replace(now).is_none() {
+            // The application may have paused, and then the other attempts in flight are late too.
+            self.counts_from = Some(now);
+            self.outage = Some(Outage::new(now));
+            return;
+        }
+        let has_returned = self.outage.take().is_some();
+        self.seconds = if took >= self.seconds || has_returned || !self.measured {
             took
         } else {
             self.seconds * old + took * (1.0 - old)
         };
-        self.updated_at = now;
         self.measured = true;
-        self.suspended_until = None;
     }
 
-    /// Records an attempt that failed after `took` without a response. The endpoint ranks last for
-    /// about as long again, or until it responds.
+    fn outage_at(&mut self, now: Instant) -> &mut Outage {
+        self.failure_rate = self.failure_rate(now);
+        self.updated_at = now;
+        self.outage.get_or_insert(Outage::new(now))
+    }
+
+    /// Records a failed connect. Its request can go elsewhere, so the suspension does not grow.
+    pub fn fail_to_connect(&mut self, now: Instant) {
+        let outage = self.outage_at(now);
+        outage.until = outage.until.max(now + SUSPENSION_MIN);
+    }
+
+    /// Records a request that the endpoint dropped or left without a response for `took`.
     pub fn fail(&mut self, took: Duration, now: Instant) {
-        if self.counts(took, now) {
-            let until = now + took.clamp(SUSPENSION_MIN, DECAY);
-            self.suspended_until = self.suspended_until.max(Some(until));
+        if !self.counts(took, now) {
+            return;
         }
+        // The requests that one crash drops count once.
+        let was_test = self.outage.is_some_and(|it| it.until + took <= now);
+        let outage = self.outage_at(now);
+        if was_test {
+            outage.lost_tests = outage.lost_tests.saturating_add(1);
+            outage.until = now + outage.back_off(now);
+        }
+        outage.until = outage.until.max(now + took.clamp(SUSPENSION_MIN, DECAY));
+        outage.skips = SKIPS[usize::from(outage.lost_tests).min(SKIPS.len() - 1)];
     }
 
-    /// Like [`Self::fail`], for a request that the endpoint accepted and then dropped. If that follows
-    /// a suspension, the next one is the longest: each further test could lose a request.
-    pub fn fail_after_delivery(&mut self, took: Duration, now: Instant) {
-        let is_repeated = self
-            .suspended_until
-            .is_some_and(|until| until + took <= now);
-        if is_repeated && self.counts(took, now) {
-            // This restarts the decay, which would otherwise make it the fastest endpoint for good.
-            self.observe_error(Duration::ZERO, now);
-            self.suspended_until = Some(now + DECAY);
+    /// The estimate after a pick has compared the endpoint with another, if that changes it.
+    #[must_use]
+    pub fn after_comparison(&self, now: Instant, idle: bool) -> Option<Self> {
+        let mut outage = self.outage?;
+        outage.skips = outage.skips.saturating_sub(1);
+        if idle {
+            outage.idle_at = now;
         }
-        self.fail(took, now);
+        Some(Self {
+            outage: Some(outage),
+            ..*self
+        })
     }
 
     /// Records an error response after `took`. It never lowers the estimate. A single error does
@@ -130,19 +197,23 @@ impl Ewma {
     /// with requests in flight, or a hung endpoint would look better and better. An endpoint that
     /// mostly fails ranks last for a few seconds, since it would otherwise be the least loaded.
     pub fn seconds(&self, now: Instant, idle: bool) -> f64 {
-        let seconds = if idle {
-            self.seconds * self.decay_factor(now)
-        } else {
-            self.seconds
+        let (seconds, is_suspended) = match &self.outage {
+            // If all are suspended, the one that failed longest ago ranks first.
+            Some(outage) if self.is_suspended(outage, now, idle) => (self.decay_factor(now), true),
+            // Its test is due.
+            Some(_) if idle => (0.0, false),
+            None if idle => (self.seconds * self.decay_factor(now), false),
+            _ => (self.seconds, false),
         };
-        // One request at a time tests an endpoint that may hang. That rule ends too, because what is
-        // in flight may be a stream.
-        let extension = if idle { Duration::ZERO } else { DECAY };
-        let is_suspended = self
-            .suspended_until
-            .is_some_and(|until| now < until + extension);
         let is_failing = is_suspended || self.failure_rate(now) > 0.5;
         seconds.max(FLOOR.as_secs_f64()) + if is_failing { FAILING_SECONDS } else { 0.0 }
+    }
+
+    fn is_suspended(&self, outage: &Outage, now: Instant, idle: bool) -> bool {
+        // One request at a time tests an endpoint that may hang. That rule ends too, because what is
+        // in flight may be a stream.
+        let test_ends = || outage.until.max(outage.idle_at) + outage.back_off(self.updated_at);
+        outage.skips > 0 || now < outage.until || (!idle && now < test_ends())
     }
 
     /// The failure rate, which decays like the latency.
@@ -167,25 +238,138 @@ mod tests {
         assert!((seconds * 1e3 - millis).abs() < 0.01, "{seconds} {millis}");
     }
 
-    #[test]
-    fn an_endpoint_that_drops_every_request_gets_few_on_a_quiet_site() {
-        for (interval, lost_max) in [(100 * MS, 3), (1200 * MS, 13), (15_000 * MS, 51)] {
-            let mut now = Instant::now();
+    /// Makes the picks that pass over an endpoint after its first failure.
+    fn skip(ewma: &mut Ewma, now: Instant) {
+        for _ in 0..SKIPS[0] {
+            *ewma = ewma.after_comparison(now, true).unwrap();
+        }
+    }
+
+    /// Two endpoints that have responded after 20 ms, and a client that sends one request at a time.
+    struct Site {
+        now: Instant,
+        working: Ewma,
+        other: Ewma,
+    }
+
+    impl Site {
+        fn new() -> Self {
+            let now = Instant::now();
             let mut working = Ewma::new([], now);
             working.observe(20 * MS, now);
-            let (mut broken, mut lost) = (working, 0);
-            for _ in 0..100 {
-                now += interval;
-                if broken.seconds(now, true) <= working.seconds(now, true) {
-                    broken.fail_after_delivery(MS, now + MS);
-                    lost += 1;
+            Self {
+                now,
+                working,
+                other: working,
+            }
+        }
+
+        /// Returns how many of the requests went to `other`, where each ends with `end` after `took`.
+        fn send(
+            &mut self,
+            count: u32,
+            interval: Duration,
+            took: Duration,
+            end: fn(&mut Ewma, Duration, Instant),
+        ) -> u32 {
+            let mut picks = 0;
+            for _ in 0..count {
+                self.now += interval;
+                let now = self.now;
+                let is_picked = self.other.seconds(now, true) <= self.working.seconds(now, true);
+                self.other = self.other.after_comparison(now, true).unwrap_or(self.other);
+                if is_picked {
+                    self.now += took;
+                    end(&mut self.other, took, self.now);
+                    picks += 1;
                 } else {
-                    working.observe(20 * MS, now);
+                    self.working.observe(20 * MS, now);
                 }
             }
-            assert!((1..=lost_max).contains(&lost), "{lost} at {interval:?}");
-            assert!(broken.seconds(now + MS + DECAY, true) < 0.020);
+            picks
         }
+    }
+
+    #[test]
+    fn an_endpoint_that_drops_or_ignores_every_request_gets_few_on_a_quiet_site() {
+        for (interval, lost_max) in [(100 * MS, 2), (1200 * MS, 4), (15_000 * MS, 4)] {
+            for took in [MS, 500 * MS, 30_000 * MS] {
+                let lost = Site::new().send(100, interval, took, Ewma::fail);
+                assert!((1..=lost_max).contains(&lost), "{lost} at {interval:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_long_outage_costs_a_busy_site_one_request_a_minute() {
+        let mut site = Site::new();
+        assert!(site.send(12_000, 10 * MS, MS, Ewma::fail) <= 8);
+        site.send(12_000, 10 * MS, MS, Ewma::fail);
+        let lost = site.send(60_000, 10 * MS, MS, Ewma::fail);
+        assert!((9..=10).contains(&lost), "{lost}");
+    }
+
+    #[test]
+    fn the_first_test_after_an_outage_restores_the_endpoint() {
+        for (interval, failing, recovery) in [
+            (10 * MS, 1, 100),
+            (10 * MS, 4000, 2000),
+            (10 * MS, 100_000, 6000),
+            (15_000 * MS, 1000, 64),
+        ] {
+            let mut site = Site::new();
+            site.send(failing, interval, MS, Ewma::fail);
+            assert!(site.send(recovery + 1, interval, MS, Ewma::observe) > 0);
+            near(&site.other, site.other.updated_at, false, 1.0);
+        }
+    }
+
+    #[test]
+    fn a_pause_is_forgotten_when_the_application_resumes() {
+        let mut site = Site::new();
+        for _ in 0..2 {
+            site.now += 40_000 * MS;
+            site.working.observe(20 * MS, site.now);
+            for waited in [300, 40_000, 39_000, 2000, 500] {
+                site.other.observe(waited * MS, site.now);
+            }
+            assert_eq!(site.send(100, 100 * MS, MS, Ewma::observe), 100);
+            site.send(300, 100 * MS, MS, Ewma::observe);
+        }
+    }
+
+    #[test]
+    fn repeated_stalls_are_latency() {
+        let mut site = Site::new();
+        assert_eq!(site.send(100, 100 * MS, 5000 * MS, Ewma::observe), 2);
+        near(&site.other, site.now, false, 5000.0);
+
+        let mut site = Site::new();
+        for took in [5000, 20, 20, 5000] {
+            site.now += took * MS;
+            site.other.observe(took * MS, site.now);
+        }
+        near(&site.other, site.now, false, 5000.0);
+    }
+
+    #[test]
+    fn a_test_that_hangs_stays_the_only_one() {
+        let mut site = Site::new();
+        assert_eq!(site.send(5, 60_000 * MS, MS, Ewma::fail), 1);
+        let started = site.now + 60_000 * MS;
+        assert!(site.other.seconds(started, true) < FAILING_SECONDS);
+        let tested = site.other.after_comparison(started, true).unwrap();
+        assert!(tested.seconds(started + DECAY / 2, false) > FAILING_SECONDS);
+    }
+
+    #[test]
+    fn of_two_suspended_endpoints_the_one_that_failed_first_is_used() {
+        let mut site = Site::new();
+        site.other.observe(900 * MS, site.now);
+        site.other.fail(MS, site.now);
+        let now = site.now + MS;
+        site.working.fail(MS, now);
+        assert!(site.other.seconds(now, true) < site.working.seconds(now, true));
     }
 
     #[test]
@@ -259,6 +443,7 @@ mod tests {
             ewma.observe(5 * MS, start);
             let before = ewma;
             (0..20).for_each(|_| ewma.fail(took, start));
+            skip(&mut ewma, start);
             let end = start + suspension;
             assert!(ewma.seconds(start + suspension / 2, true) > FAILING_SECONDS);
             assert!(ewma.seconds(end, true) < 0.005);
@@ -273,7 +458,8 @@ mod tests {
     fn the_requests_that_one_crash_drops_suspend_an_endpoint_only_briefly() {
         let start = Instant::now();
         let mut ewma = Ewma::new([], start);
-        (0..20).for_each(|_| ewma.fail_after_delivery(MS, start));
+        (0..20).for_each(|_| ewma.fail(MS, start));
+        skip(&mut ewma, start);
         assert!(ewma.seconds(start + SUSPENSION_MIN, true) < FAILING_SECONDS);
     }
 

@@ -3,6 +3,7 @@
 //!
 //! All of it belongs to one thread. The node-wide limits are in [`ClusterShared`].
 
+pub(crate) mod abandon;
 pub(crate) mod connect;
 pub(crate) mod connect_error;
 pub(crate) mod http2;

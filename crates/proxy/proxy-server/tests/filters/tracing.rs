@@ -6,8 +6,10 @@ mod export;
 use std::future::pending;
 
 use http::Response;
+use mesh_health::EndpointKey;
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use proxy_server::ProxyOptions;
+use proxy_server::health_check::HealthChecker;
 use testkit::eventually;
 
 use self::collector::{Span, collector, drain, traced};
@@ -264,6 +266,57 @@ async fn the_loser_of_a_hedge_is_cancelled() {
         ("skein.cancelled", ""),
     ]);
     attempts[1].assert_has(&[("skein.cancelled", "true"), ("error.type", "")]);
+}
+
+#[tokio::test]
+async fn an_attempt_that_wins_its_race_after_a_probes_timeout_has_one_whole_span() {
+    let collector = collector().await;
+    let (thaw, is_thawed) = tokio::sync::watch::channel(false);
+    let frozen = Server::start(move |_| {
+        let mut is_thawed = is_thawed.clone();
+        async move {
+            let _ = is_thawed.wait_for(|it| *it).await;
+            Response::new(body("ok"))
+        }
+    });
+    let (frozen, standby) = (frozen.await, failing_once(pending).await);
+    let address = frozen.address();
+    let endpoints = format!(
+        ":9000\", {{ address: \"{}\", priority: 1 }}]\nprobe: {{ http: /healthz, timeout: 1s }}",
+        standby.address()
+    );
+    let yaml = traced(&collector, "", &plain().replace(":9000\"]", &endpoints));
+    let gateway = Gateway::start_with(ProxyOptions::default(), frozen, &yaml).await;
+    let server = &gateway.proxy.server;
+    let mut checker = HealthChecker::new().with_dialer(server.local_dialer());
+    let cluster = server.cluster("default/api").unwrap();
+    let endpoint = EndpointKey {
+        cluster: cluster.key.clone(),
+        address,
+    };
+    let racing = async {
+        eventually("the request", || gateway.upstream.requests().len() == 1).await;
+        checker.check_for_timeout(endpoint, cluster.probe.clone().unwrap());
+        eventually("its copy", || standby.requests().len() == 1).await;
+        thaw.send_replace(true);
+    };
+    let (reply, ()) = tokio::join!(gateway.get(Protocol::Http1, "/", &[]), racing);
+    reply.assert_ok();
+
+    let (request, attempts) = request_and_attempts(drain(&gateway, &collector).await);
+    let [first, copy] = &attempts[..] else {
+        panic!("{attempts:?}");
+    };
+    first.assert_has(&[
+        ("http.response.status_code", "200"),
+        ("skein.cancelled", ""),
+    ]);
+    copy.assert_has(&[("skein.cancelled", "true")]);
+    let expected = format!("00-{}-{}-01", request.trace_id, first.id);
+    assert_eq!(
+        header(&gateway.upstream.requests()[0], "traceparent"),
+        expected
+    );
 }
 
 #[tokio::test]

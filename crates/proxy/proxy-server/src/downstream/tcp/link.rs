@@ -1,5 +1,6 @@
 //! The upstream side of a TCP connection: a socket, or a tunnel to an instance of a Service.
 
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -10,8 +11,8 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{
-    AttemptOutcome, ConnectDeadline, ConnectError, Connection, ConnectionScope, Endpoint,
-    InstanceWait, Negotiated, Permit, REDELIVERIES_MAX, Reuse, StreamSlot, Undelivered, Upstream,
+    ConnectDeadline, ConnectError, Connection, ConnectionScope, Endpoint, InstanceWait, Negotiated,
+    Permit, REDELIVERIES_MAX, Reuse, StreamSlot, Undelivered, Upstream, abandon_when,
     acquire_stream, connect,
 };
 use crate::context::Worker;
@@ -42,8 +43,8 @@ pub(super) enum Link {
 enum Failure {
     /// The endpoint is at fault. Another one may work.
     Endpoint,
-    /// The pooled connection was closing. A new one may work.
-    Stale,
+    /// The pooled connection was closing, or the connect was abandoned. Another attempt may work.
+    Interrupted,
     /// No endpoint would do better.
     Final(ResponseFlag),
 }
@@ -60,6 +61,7 @@ impl From<ConnectError> for Failure {
         match error {
             ConnectError::Overflow => Self::Final(ResponseFlag::UpstreamOverflow),
             ConnectError::NoCertificate => Self::Final(ResponseFlag::UpstreamConnectFailure),
+            ConnectError::Abandoned => Self::Interrupted,
             _ => Self::Endpoint,
         }
     }
@@ -68,7 +70,7 @@ impl From<ConnectError> for Failure {
 impl From<TunnelError> for Failure {
     fn from(error: TunnelError) -> Self {
         match error {
-            TunnelError::NoResponse(ResponseError::NotProcessed) => Self::Stale,
+            TunnelError::NoResponse(ResponseError::NotProcessed) => Self::Interrupted,
             TunnelError::NoResponse(_) => Self::Endpoint,
             TunnelError::Declined(StatusCode::FORBIDDEN) => Self::Final(ResponseFlag::FilterDenied),
             TunnelError::Declined(_) => Self::Final(ResponseFlag::UpstreamConnectFailure),
@@ -136,21 +138,19 @@ impl Dialer<'_> {
             })?;
             on_attempt(upstream, endpoint);
             let started = Instant::now();
-            match self.attempt(endpoint, timer).await {
+            let is_last = failed.len() + 1 >= self.attempts_max();
+            match self.attempt(endpoint, is_last, timer).await {
                 Ok(link) => {
                     upstream.record_response(endpoint, 200, started);
                     upstream.shared.absence.note_delivery(self.instance_name);
                     return Ok((link, endpoint));
                 }
                 Err(Failure::Final(flag)) => return Err(DialError { flag, cause: None }),
-                Err(Failure::Stale) => {}
-                Err(Failure::Endpoint) => {
-                    let elapsed = || started.elapsed();
-                    upstream.record_failure(endpoint, AttemptOutcome::LocalFailure, elapsed);
-                }
+                Err(Failure::Interrupted) => {}
+                Err(Failure::Endpoint) => upstream.record_connect_failure(endpoint),
             }
             failed.push(endpoint);
-            if failed.len() >= self.attempts_max() {
+            if is_last {
                 return Err(DialError {
                     flag: ResponseFlag::UpstreamConnectFailure,
                     cause: Some(Undelivered::Refused),
@@ -181,7 +181,12 @@ impl Dialer<'_> {
         upstream.pick(&mut self.worker.rng(), group, PickContext { key, avoid })
     }
 
-    async fn attempt(&self, endpoint: usize, timer: &mut Timer) -> Result<Link, Failure> {
+    async fn attempt(
+        &self,
+        endpoint: usize,
+        is_last: bool,
+        timer: &mut Timer,
+    ) -> Result<Link, Failure> {
         if self
             .worker
             .routing()
@@ -191,14 +196,40 @@ impl Dialer<'_> {
         }
         if self.upstream.cluster.service.is_some() {
             // Boxed, so that it does not enlarge the future of every other connection.
-            return Box::pin(self.open_tunnel(endpoint, timer)).await;
+            return Box::pin(self.open_tunnel(endpoint, is_last, timer)).await;
         }
         let (reuse, deadline) = (Reuse::Never(self.scope), ConnectDeadline(&|| None));
-        let connection = connect(self.upstream, endpoint, reuse, timer, deadline).await?;
+        let connecting = pin!(connect(self.upstream, endpoint, reuse, timer, deadline));
+        let connection = self.while_reachable(endpoint, is_last, connecting).await?;
         Ok(Link::Socket(connection))
     }
 
-    async fn open_tunnel(&self, endpoint: usize, timer: &mut Timer) -> Result<Link, Failure> {
+    /// Awaits `opening`, unless the endpoint becomes unreachable and another can take the connection.
+    async fn while_reachable<T>(
+        &self,
+        endpoint: usize,
+        is_last: bool,
+        opening: Pin<&mut impl Future<Output = Result<T, ConnectError>>>,
+    ) -> Result<T, ConnectError> {
+        if is_last || self.instance_name.is_some() {
+            return opening.await;
+        }
+        let upstream = self.upstream;
+        let has_alternative =
+            |group| upstream.has_alternative(group, &upstream.endpoints[endpoint]);
+        let should_abandon = || {
+            upstream.is_unreachable(endpoint)
+                && upstream.group(self.subset).is_some_and(has_alternative)
+        };
+        abandon_when(opening, should_abandon).await
+    }
+
+    async fn open_tunnel(
+        &self,
+        endpoint: usize,
+        is_last: bool,
+        timer: &mut Timer,
+    ) -> Result<Link, Failure> {
         let upstream = self.upstream;
         let permit = upstream.tunnel_permit();
         let permit = permit.map_err(|_| Failure::Final(ResponseFlag::UpstreamOverflow))?;
@@ -206,9 +237,11 @@ impl Dialer<'_> {
             .tunnel_authority(endpoint)
             .ok_or(Failure::Endpoint)?;
         let (reuse, deadline) = (Reuse::Allowed(self.scope), ConnectDeadline(&|| None));
-        let Negotiated::Http2(slot) =
-            acquire_stream(upstream, endpoint, reuse, timer, deadline).await?
-        else {
+        let negotiated = {
+            let acquiring = pin!(acquire_stream(upstream, endpoint, reuse, timer, deadline));
+            self.while_reachable(endpoint, is_last, acquiring).await?
+        };
+        let Negotiated::Http2(slot) = negotiated else {
             return Err(Failure::Endpoint);
         };
         // Longer than the instance's node takes to give up on its own connect.

@@ -61,9 +61,10 @@ pub(super) fn record_connect_error(
 ) {
     let upstream = request.upstream;
     match *error {
-        ConnectError::SniMismatch(_) | ConnectError::Overflow | ConnectError::NoCertificate => {
-            return;
-        }
+        ConnectError::SniMismatch(_)
+        | ConnectError::Overflow
+        | ConnectError::NoCertificate
+        | ConnectError::Abandoned => return,
         ConnectError::DeadlineExceeded => return upstream.counters().timeouts.increment(),
         ConnectError::DeadlineWhileConnecting(since) => {
             upstream.counters().timeouts.increment();
@@ -75,7 +76,7 @@ pub(super) fn record_connect_error(
         ConnectError::Failed(_) | ConnectError::Tls(_) | ConnectError::TimedOut => {}
     }
     if !retries.is_reported_slow() {
-        upstream.record_failure(endpoint, AttemptOutcome::LocalFailure, Duration::default);
+        upstream.record_connect_failure(endpoint);
     }
 }
 

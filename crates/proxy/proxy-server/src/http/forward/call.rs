@@ -256,9 +256,7 @@ impl Call<'_> {
     fn connect_failure(&self, endpoint: usize, error: &ConnectError) -> AttemptError {
         let upstream = self.upstream;
         let target = &upstream.endpoints[endpoint];
-        let blame = || {
-            upstream.record_failure(endpoint, AttemptOutcome::LocalFailure, Duration::default);
-        };
+        let blame = || upstream.record_connect_failure(endpoint);
         let cause = match error {
             ConnectError::Overflow => return AttemptError::Final(failure(OVERFLOW)),
             ConnectError::NoCertificate => {
@@ -273,7 +271,9 @@ impl Call<'_> {
                 return AttemptError::Final(Error::Timeout);
             }
             ConnectError::Failed(error) => error.to_string(),
-            ConnectError::TimedOut => "the connect timeout expired".to_owned(),
+            ConnectError::TimedOut | ConnectError::Abandoned => {
+                "the connect timeout expired".to_owned()
+            }
             ConnectError::Tls(Some(kind)) => format!("the TLS handshake failed ({})", kind.label()),
             ConnectError::Tls(None) | ConnectError::SniMismatch(_) => {
                 "the TLS handshake failed".to_owned()

@@ -1,18 +1,16 @@
 //! Decides when a request stops waiting for an endpoint that has fallen silent, or whose probe has timed
 //! out.
 
-use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::Poll;
 use std::time::Duration;
 
 use http::Method;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::outcome::ExchangeEnd;
 use super::request::UpstreamRequest;
 use super::retry_state::RetryState;
-use crate::cluster::{ConnectError, Contact, SILENCE_TIMEOUT};
+use crate::cluster::{ConnectError, Contact, SILENCE_TIMEOUT, abandon_when};
 use crate::protocol::io::ResponseError;
 use crate::protocol::message::Framing;
 
@@ -20,8 +18,6 @@ use crate::protocol::message::Framing;
 const SESSION_AGE: Duration = Duration::from_secs(2);
 /// How long a new call to a Service waits, if only its caller can repeat it at another instance.
 const NEW_CALL_TIMEOUT: Duration = Duration::from_secs(7);
-/// How often a request that waits for a connection checks its endpoint.
-const CONNECT_REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A request that waits for a connection, or for its response head.
 #[derive(Clone, Copy)]
@@ -37,33 +33,19 @@ impl SilentWait<'_> {
     /// written, so any request may move on.
     pub(super) fn connection<T>(
         self,
-        mut opening: Pin<&mut impl Future<Output = Result<T, ConnectError>>>,
+        opening: Pin<&mut impl Future<Output = Result<T, ConnectError>>>,
     ) -> impl Future<Output = Result<T, ConnectError>> {
-        let mut giving_up = None;
-        poll_fn(move |cx| {
-            if let Poll::Ready(opened) = opening.as_mut().poll(cx) {
-                return Poll::Ready(opened);
-            }
-            let giving_up = giving_up.get_or_insert_with(|| Box::pin(self.give_up_connecting()));
-            giving_up.as_mut().poll(cx).map(Err)
-        })
+        abandon_when(opening, move || self.should_abandon_connect())
     }
 
-    async fn give_up_connecting(self) -> ConnectError {
+    #[cold]
+    fn should_abandon_connect(&self) -> bool {
         let (upstream, upload) = (self.request.upstream, self.request.context.upload);
-        loop {
-            sleep(CONNECT_REVIEW_INTERVAL).await;
-            // The kernel of a frozen machine accepts the connection, and the TLS handshake then hangs.
-            let is_unresponsive = upstream.is_unresponsive(self.endpoint, self.started);
-            if self.retries.may_leave_unsent(upload)
-                && ((upstream.is_unreachable(self.endpoint) && self.has_alternative())
-                    || (is_unresponsive && self.may_use_healthy()))
-            {
-                upstream.counters().connect_failures.increment();
-                upstream.record_connect(self.endpoint, false);
-                return ConnectError::TimedOut;
-            }
-        }
+        // The kernel of a frozen machine accepts the connection, and the TLS handshake then hangs.
+        let is_unresponsive = upstream.is_unresponsive(self.endpoint, self.started);
+        self.retries.may_leave_unsent(upload)
+            && ((upstream.is_unreachable(self.endpoint) && self.has_alternative())
+                || (is_unresponsive && self.may_use_healthy()))
     }
 
     /// How the exchange on the connection with `contact` ends, or `None` if it keeps waiting. The worker

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::outcome::{AttemptResult, Outcome};
 use super::request::UpstreamRequest;
+use super::suspended::SuspendedSpan;
 use crate::cluster::Endpoint;
 use crate::http::request::record::RequestRecord;
 use crate::protocol::grpc;
@@ -42,6 +43,8 @@ enum End {
     Failed(ResponseFlag, &'static str),
     /// The proxy or its client no longer needed the attempt.
     Cancelled,
+    /// The attempt continues in a race, which records its span.
+    Suspended,
 }
 
 impl<'a> TracedAttempt<'a> {
@@ -64,6 +67,26 @@ impl<'a> TracedAttempt<'a> {
             response: Cell::new(None),
             end: End::Cancelled,
         }))
+    }
+
+    /// What [`Self::resume`] needs.
+    pub(super) fn suspend(&self) -> SuspendedSpan {
+        SuspendedSpan {
+            trace: self.trace,
+            started: self.started,
+        }
+    }
+
+    /// Like [`Self::start`], but continues the span of a suspended attempt.
+    pub(super) fn resume(
+        request: &'a UpstreamRequest<'a>,
+        endpoint: usize,
+        number: u32,
+        suspended: SuspendedSpan,
+    ) -> Option<Box<Self>> {
+        let mut span = Self::start(request, endpoint, number)?;
+        (span.trace, span.started) = (suspended.trace, suspended.started);
+        Some(span)
     }
 
     pub(super) fn note_response(&self, head: &ResponseHead) {
@@ -97,7 +120,8 @@ impl<'a> TracedAttempt<'a> {
                 }
                 record.flag.map_or(End::Responded, interruption)
             }
-            AttemptResult::Finished(_) | AttemptResult::NeedsRace => End::Cancelled,
+            AttemptResult::Finished(_) => End::Cancelled,
+            AttemptResult::NeedsRace => End::Suspended,
             AttemptResult::Retry => End::Responded,
             AttemptResult::Aborted(reason)
             | AttemptResult::Failed(_, reason)
@@ -111,6 +135,7 @@ impl<'a> TracedAttempt<'a> {
         let (failure, details) = match self.end {
             End::Failed(flag, details) => (Some(flag.code()), details),
             End::Responded | End::Cancelled => (None, ""),
+            End::Suspended => return,
         };
         let exchange = Exchange {
             context: self.trace.span,

@@ -1,5 +1,6 @@
 //! The transport of an attempt, which it keeps when it moves into a race.
 
+use proxy_trace::Trace;
 use tokio::time::Instant;
 
 use crate::cluster::{Connection, StreamSlot};
@@ -20,5 +21,13 @@ pub(super) struct Suspended {
     /// For HTTP/2.
     pub(super) stream: Option<Http2ResponseReader>,
     pub(super) opened: Opened,
+    pub(super) started: Instant,
+    pub(super) span: Option<SuspendedSpan>,
+}
+
+/// The span of a suspended attempt, which ends only with the race.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SuspendedSpan {
+    pub(super) trace: Trace,
     pub(super) started: Instant,
 }

@@ -58,6 +58,8 @@ impl Upstream {
             self.record_failure(endpoint, AttemptOutcome::LocalFailure, || waited);
             return None;
         }
+        // Unlike an ejection, this needs no proof: any response ends the suspension.
+        self.update_ewma(endpoint, |ewma, now| ewma.fail(waited, now));
         attempts.hang.suspect().then(|| HangWatch(attempts.clone()))
     }
 }

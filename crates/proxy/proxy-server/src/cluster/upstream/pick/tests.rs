@@ -162,7 +162,7 @@ fn peak_ewma_avoids_slow_and_failing_endpoints() {
     let upstream = upstream(&cluster, None);
     let now = Instant::now();
     upstream.record_response(1, 200, now);
-    upstream.record_response(0, 200, now.checked_sub(Duration::from_secs(1)).unwrap());
+    upstream.record_response(0, 200, now.checked_sub(Duration::from_millis(500)).unwrap());
     assert_eq!(counts(&upstream), [0, 1000]);
     upstream.record_failure(1, AttemptOutcome::Broken, || Duration::from_secs(9));
     assert_eq!(counts(&upstream), [1000, 0]);
@@ -180,17 +180,21 @@ async fn peak_ewma_rarely_tests_an_endpoint_that_keeps_dropping_requests() {
     upstream.record_response(0, 200, Instant::now());
     upstream.record_response(1, 200, Instant::now());
     let _busy = upstream.endpoints[0].enter();
-    for (outcome, expected) in [
-        (AttemptOutcome::LocalFailure, [0, 1000]),
-        (AttemptOutcome::LocalFailure, [0, 1000]),
-        (AttemptOutcome::Broken, [1000, 0]),
-    ] {
-        upstream.record_failure(1, outcome, Duration::default);
+    for _ in 0..2 {
+        upstream.record_connect_failure(1);
         tokio::time::advance(2 * second).await;
-        assert_eq!(counts(&upstream), expected);
+        assert_eq!(counts(&upstream), [0, 1000]);
     }
+    upstream.record_failure(1, AttemptOutcome::Broken, Duration::default);
+    tokio::time::advance(2 * second).await;
+    assert_eq!(counts(&upstream), [1000, 0]);
     tokio::time::advance(8 * second).await;
     assert_eq!(counts(&upstream), [0, 1000]);
+
+    // On a quiet site, time alone does not end the suspension.
+    upstream.record_failure(1, AttemptOutcome::LocalFailure, Duration::default);
+    tokio::time::advance(3600 * second).await;
+    assert_eq!(counts(&upstream), [64, 936]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -210,7 +214,7 @@ async fn peak_ewma_uses_an_endpoint_as_soon_as_its_outage_ends() {
     assert_eq!(counts(&upstream), [0, 1000]);
 
     // It refuses connections until its application has started.
-    (0..20).for_each(|_| fail(Duration::ZERO));
+    (0..20).for_each(|_| upstream.record_connect_failure(1));
     assert_eq!(counts(&upstream), [1000, 0]);
     tokio::time::advance(second).await;
     assert_eq!(counts(&upstream), [0, 1000]);

@@ -9,6 +9,7 @@ use crate::cluster::{Connection, StreamSlot};
 use crate::http::forward::exchange::Exchange;
 use crate::http::forward::outcome::ExchangeEnd;
 use crate::http::forward::reuse::UpstreamReuse;
+use crate::http::forward::span::TracedAttempt;
 use crate::http::forward::suspended::{Opened, Suspended};
 use crate::http::forward::tunnel::tunnel;
 use crate::http::forward::upload::Upload;
@@ -176,6 +177,7 @@ fn suspend<W>(
         stream,
         opened,
         started,
+        span: exchange.span.map(TracedAttempt::suspend),
     });
 }
 
