@@ -140,12 +140,26 @@ impl Reachability {
 
     /// Whether there is fresh proof that a server at the address is reachable. If nothing is known, dials it.
     pub(crate) fn confirm(&self, address: SocketAddr) -> bool {
+        matches!(
+            self.reach_or_dial(address),
+            Reach::Accepting | Reach::NotAccepting
+        )
+    }
+
+    /// Whether the latest dial of this TCP address has succeeded. `None` until it has ended. If nothing is
+    /// known, dials it.
+    pub fn accepts(&self, address: SocketAddr) -> Option<bool> {
+        let reach = self.reach_or_dial(address);
+        (reach != Reach::Suspected).then_some(reach == Reach::Accepting)
+    }
+
+    fn reach_or_dial(&self, address: SocketAddr) -> Reach {
         let mut table = self.0.table.lock();
-        let reach = table.suspects.get(&address).map(|suspect| suspect.reach);
-        if reach.is_none() {
-            self.add(&mut table, address);
+        if let Some(suspect) = table.suspects.get(&address) {
+            return suspect.reach;
         }
-        matches!(reach, Some(Reach::Accepting | Reach::NotAccepting))
+        self.add(&mut table, address);
+        Reach::Suspected
     }
 
     /// Records that a connection to a suspect received something at `time`.

@@ -130,7 +130,7 @@ impl StandingMonitor {
         };
         let own = Findings {
             silent: silent_machines(&self.routed.remote, &unreachable),
-            dialed: (self.witness).update(&asked, &unreachable, tolerates, peers.len() + 1, now),
+            dialed: (self.witness).update(&asked, reachability, tolerates, peers.len() + 1, now),
             clock: clock(),
         };
         self.reports = own.reports(&peers);

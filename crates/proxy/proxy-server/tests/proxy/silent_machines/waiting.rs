@@ -155,3 +155,82 @@ async fn peak_ewma_uses_an_application_again_after_its_restart() {
     let _restarted = tokio::spawn(serve(listen(1).await, "new", Duration::ZERO));
     assert!(gets("new").await, "the endpoint got no request");
 }
+
+#[tokio::test(flavor = "local", start_paused = true)]
+async fn waiting_at_the_connection_limit_is_not_a_connect_failure() {
+    for http in ["h1", "h2"] {
+        let (hole, standby) = (Blackhole::new().await, standby().await);
+        let cluster = format!("http: {http}\nconnect_timeout: 1m\nlimits: {{ connections: 1 }}");
+        let proxy = TestProxy::start(&with_standby(hole.address, standby.address, &cluster)).await;
+        assert_eq!(post_statuses(&proxy, 6).await, [200; 6], "{http}");
+        let failures = proxy.metric("cluster_upstream_cx_connect_fail_total", "");
+        assert_eq!(failures, 1.0, "{http}");
+    }
+}
+
+#[tokio::test(flavor = "local", start_paused = true)]
+async fn a_tcp_connection_leaves_an_unreachable_endpoint_only_for_one_that_accepts() {
+    let (hole, standby) = (Blackhole::new().await, standby().await);
+    for (other, connects) in [(standby.address, 2.0), (fresh_address(), 1.0)] {
+        let proxy = TestProxy::start(&format!(
+            "{{ kind: Listener, name: edge, bind: 'EDGE', protocol: tcp, to: web }}
+---
+{{ kind: Cluster, name: web, connect_timeout: 10m,
+  endpoints: ['{}', {{ address: '{other}', priority: 1 }}] }}",
+            hole.address
+        ))
+        .await;
+        let mut client = proxy.connect().await;
+        client.send(POST).await;
+        if other == standby.address {
+            assert_eq!(late_response(&mut client).await.text(), "standby POST");
+        } else {
+            sleep(Duration::from_secs(60)).await;
+        }
+        assert_eq!(proxy.metric("cluster_upstream_cx_total", ""), connects);
+        let failures = proxy.metric("cluster_upstream_cx_connect_fail_total", "");
+        assert_eq!(failures, connects - 1.0);
+    }
+}
+
+#[tokio::test(flavor = "local", start_paused = true)]
+async fn the_reachability_table_reports_the_result_of_a_dial() {
+    let (hole, standby) = (Blackhole::new().await, standby().await);
+    let proxy = TestProxy::start(&with_standby(hole.address, standby.address, "")).await;
+    let reachability = proxy.server.reachability();
+    for address in [standby.address, fresh_address(), hole.address] {
+        assert_eq!(reachability.accepts(address), None);
+        eventually("the dial to end", || {
+            reachability.accepts(address).is_some()
+        })
+        .await;
+        assert_eq!(
+            reachability.accepts(address),
+            Some(address == standby.address)
+        );
+    }
+}
+
+#[tokio::test(flavor = "local", start_paused = true)]
+async fn peak_ewma_loses_few_requests_of_a_quiet_site_to_a_broken_application() {
+    for hangs in [false, true] {
+        let working = standby().await;
+        let broken = Backend::raw(move |mut stream, _| async move {
+            read_request(&mut stream, &mut Vec::new(), 0).await;
+            if hangs {
+                std::future::pending::<()>().await;
+            }
+        })
+        .await;
+        let endpoints = [working.address, broken.address];
+        let proxy =
+            TestProxy::start(&config("timeout: 5s", "balance: peak_ewma", &endpoints)).await;
+        let (mut client, mut lost) = (proxy.connect().await, 0);
+        for _ in 0..100 {
+            client.send(POST).await;
+            lost += u32::from(late_response(&mut client).await.status != 200);
+            sleep(Duration::from_millis(1200)).await;
+        }
+        assert!(lost <= 4, "{lost} were lost; hangs: {hangs}");
+    }
+}
