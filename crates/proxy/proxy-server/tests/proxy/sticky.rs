@@ -230,6 +230,49 @@ async fn sessions_outlast_a_canary_and_other_routes_have_their_own_cookies() {
 }
 
 #[tokio::test]
+async fn a_session_stays_at_the_cluster_of_a_split_that_it_has_moved_to() {
+    let (_backends, addresses) = backends().await;
+    let yaml = |first: SocketAddr, weights: [u8; 2]| {
+        format!(
+            "{{ kind: Listener, name: edge, bind: 'EDGE', protocol: http }}
+---
+{{ kind: VirtualHost, name: all, domains: ['*'], routes: [
+  {{ match: {{ path: /one }}, to: one, sticky: {{}} }},
+  {{ to: [{{ cluster: one, weight: {} }}, {{ cluster: two, weight: {} }}], sticky: {{}} }}] }}
+---
+{{ kind: Cluster, name: one, endpoints: ['{first}'] }}
+---
+{{ kind: Cluster, name: two, endpoints: ['{}'] }}",
+            weights[0], weights[1], addresses[1]
+        )
+    };
+    let mut jar = BTreeMap::<String, String>::new();
+    let mut visit = async |proxy: &TestProxy, path: &str| {
+        let cookies = Vec::from_iter(jar.values().cloned()).join("; ");
+        let response = get(proxy, path, &cookies).await;
+        for header in response.header("set-cookie").iter() {
+            let cookie = header.split_once("; ").unwrap().0;
+            jar.insert(cookie.split_once('=').unwrap().0.into(), cookie.into());
+        }
+        (
+            response.text().to_owned(),
+            response.header("set-cookie").len(),
+        )
+    };
+    let mut proxy = node(1, &yaml(addresses[0], [1, 0])).await;
+    assert_eq!(visit(&proxy, "/").await.0, "a");
+    proxy.apply(&yaml(addresses[2], [0, 1])).await;
+    assert_eq!(visit(&proxy, "/").await.0, "b");
+
+    // The client still has the cookie for `a`, which the other route needs.
+    proxy.apply(&yaml(addresses[0], [1, 1])).await;
+    for _ in 0..SESSIONS {
+        assert_eq!(visit(&proxy, "/").await, ("b".into(), 0));
+        assert_eq!(visit(&proxy, "/one").await, ("a".into(), 0));
+    }
+}
+
+#[tokio::test]
 async fn one_healthy_endpoint_gets_everything_unless_a_panic_threshold_is_set() {
     let (_backends, addresses) = backends().await;
     let mut proxy = TestProxy::start(&config("", PROBED, &addresses)).await;

@@ -3,7 +3,10 @@
 //! Its name stands for the cluster, so that the routes of a host do not overwrite each other's
 //! cookies. Name and value are hashes under the mesh's secret: every node reads them, and a client
 //! can neither learn an address nor name an endpoint that it was never given.
+//!
+//! A client can hold cookies for several clusters of a split, so a further cookie names its cluster.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use aws_lc_rs::hmac;
@@ -22,7 +25,12 @@ pub(super) fn target<'a>(
     context: &RequestContext<'_>,
     split: &'a Split,
 ) -> Option<&'a SplitTarget> {
-    split.targets.iter().find(|target| {
+    let sent = split_cookie_name(context, split).and_then(|name| sent_token(context, &name));
+    let is_named = |target: &&SplitTarget| {
+        sent.is_some_and(|sent| sent == cluster_token(context, &target.cluster.key))
+    };
+    let named = split.targets.iter().filter(is_named);
+    named.chain(split.targets.iter()).find(|target| {
         let upstream = context.routing.upstream(&target.cluster);
         upstream.is_some_and(|it| endpoint(context, &it, target.subset.as_ref()).is_some())
     })
@@ -45,7 +53,7 @@ pub(super) fn endpoint(
     upstream.can_serve(group, index).then_some(index)
 }
 
-/// Sets the cookie in a response from `endpoint`, unless the client has sent that one.
+/// Sets the cookies in a response from `endpoint`, except those that the client has sent.
 #[inline(never)]
 pub(super) fn set_cookie(request: &UpstreamRequest<'_>, endpoint: usize, headers: &mut HeaderList) {
     let (context, upstream) = (request.context, request.upstream);
@@ -53,13 +61,33 @@ pub(super) fn set_cookie(request: &UpstreamRequest<'_>, endpoint: usize, headers
     let Some(new) = context.route.sticky.as_ref().filter(|_| is_balanced) else {
         return;
     };
-    let name = cookie_name(context, upstream, request.subset);
+    let mut set = |name: String, token: u64| {
+        if sent_token(context, &name) != Some(token)
+            && let Ok(value) = HeaderValue::try_from(new.header(&name, &format!("{token:016x}")))
+        {
+            headers.append(Token::SetCookie, value);
+        }
+    };
     let token = token(context, upstream, upstream.endpoints[endpoint].address);
-    if sent_token(context, &name) != Some(token)
-        && let Ok(value) = HeaderValue::try_from(new.header(&name, &format!("{token:016x}")))
+    set(cookie_name(context, upstream, request.subset), token);
+    if let Some(split) = context.route.action.split()
+        && let Some(name) = split_cookie_name(context, split)
     {
-        headers.append(Token::SetCookie, value);
+        set(name, cluster_token(context, &upstream.cluster.key));
     }
+}
+
+/// `None` unless `split` has several clusters. Their weights and their order do not change it.
+fn split_cookie_name(context: &RequestContext<'_>, split: &Split) -> Option<String> {
+    let keys = || {
+        let weighted = split.targets.iter().map(|target| &target.cluster.key);
+        weighted.chain(split.zero_weight.iter()).map(|key| &**key)
+    };
+    let first = keys().next()?;
+    keys().any(|key| key != first).then(|| {
+        let sorted = Vec::from_iter(BTreeSet::from_iter(keys()));
+        hashed_name(context, &format!("sticky split {}", sorted.join(" ")))
+    })
 }
 
 /// The subsets of a split share one cookie, so that starting a canary moves no session.
@@ -75,7 +103,11 @@ fn cookie_name(
         upstream.cluster.key,
         subset.unwrap_or_default()
     );
-    format!("skein-{:08x}", keyed_hash(context, &text) >> 32)
+    hashed_name(context, &text)
+}
+
+fn hashed_name(context: &RequestContext<'_>, text: &str) -> String {
+    format!("skein-{:08x}", keyed_hash(context, text) >> 32)
 }
 
 fn sent_token(context: &RequestContext<'_>, name: &str) -> Option<u64> {
@@ -88,6 +120,10 @@ fn token(context: &RequestContext<'_>, upstream: &Upstream, address: SocketAddr)
         context,
         &format!("sticky endpoint {} {address}", upstream.cluster.key),
     )
+}
+
+fn cluster_token(context: &RequestContext<'_>, key: &str) -> u64 {
+    keyed_hash(context, &format!("sticky cluster {key}"))
 }
 
 /// Browsers keep the results, so a change to the hashed texts would move every session.
