@@ -1,10 +1,11 @@
 //! The readiness of a node that is removed while it runs.
 
 use std::net::Ipv4Addr;
+use std::process::{Child, Stdio};
 
 use rustix::process::Signal;
 
-use crate::harness::{Node, SecureMesh, Upstream, real_timeouts, until, until_some};
+use crate::harness::{Login, Node, SecureMesh, Upstream, real_timeouts, until, until_some};
 
 fn readiness(node: &Node) -> u16 {
     until_some("the admin port responds", || node.admin("/ready")).status
@@ -76,4 +77,53 @@ fn a_frozen_node_does_not_prevent_its_removal_and_a_refused_removal_changes_noth
     server.skein(&["member", "remove", &server.name]).exits(3);
     assert_eq!(readiness(server), 200);
     assert!(!server.has_logged(&["is being removed"]));
+}
+
+/// Starts to remove `agent`, and returns the command once the agent has become unready.
+fn begin_removal(admin: &Login, agent: &Node) -> Child {
+    let mut command = admin.command();
+    command.args(["member", "remove", &agent.name]);
+    let command = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+    let command = command.expect("skein runs");
+    agent.wait_logged("is being removed");
+    command
+}
+
+fn kill(mut command: Child) {
+    command.kill().expect("killed");
+    command.wait().expect("a status");
+}
+
+#[test]
+fn a_removal_finishes_although_its_command_is_killed() {
+    let mut mesh = SecureMesh::start(1);
+    let (admin, agent) = (mesh.login("admin"), mesh.add_agent(&[]));
+    let agent = &mesh.nodes[agent];
+    kill(begin_removal(&admin, agent));
+    until("it is removed", || mesh.identity_of(&agent.name).is_none());
+    assert_eq!(readiness(agent), 503);
+}
+
+#[test]
+fn an_agent_is_ready_again_if_its_removal_ends_with_the_server() {
+    real_timeouts();
+    let mut mesh = SecureMesh::start(1);
+    let admin = mesh.login("admin");
+    // On a busy machine, the server may finish a removal before it is killed.
+    let survivor = (0..5).find_map(|_| {
+        let agent = mesh.add_agent(&[]);
+        until("it is ready", || readiness(&mesh.nodes[agent]) == 200);
+        let command = begin_removal(&admin, &mesh.nodes[agent]);
+        mesh.nodes[0].kill();
+        kill(command);
+        assert_eq!(readiness(&mesh.nodes[agent]), 503);
+        mesh.nodes[0].start();
+        until("the server takes writes", || {
+            mesh.nodes[0].skein(&["put", "key", "value"]).code == 0
+        });
+        mesh.identity_of(&mesh.nodes[agent].name).map(|_| agent)
+    });
+    let agent = &mesh.nodes[survivor.expect("a removal was interrupted")];
+    until("it is ready again", || readiness(agent) == 200);
+    assert!(mesh.identity_of(&agent.name).is_some());
 }

@@ -35,7 +35,16 @@ const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 const UNREADY_TIME: Duration = Duration::from_secs(1);
 
 /// Removes `identity`. A server also leaves the store cluster, unless that would lose the quorum.
+///
+/// It finishes even if its caller disconnects, because the node may have become unready already.
 pub(crate) async fn remove(authority: &Authority, identity: &IdentityRecord) -> Result<(), Status> {
+    let (authority, identity) = (authority.clone(), identity.clone());
+    let removal = tokio::spawn(async move { run_removal(&authority, &identity).await });
+    let interrupted = |_| Status::unavailable("skein: the removal was interrupted; try again");
+    removal.await.map_err(interrupted)?
+}
+
+async fn run_removal(authority: &Authority, identity: &IdentityRecord) -> Result<(), Status> {
     if identity.role != Role::Server {
         return revoke(authority, identity.id).await;
     }
