@@ -11,6 +11,7 @@ use http::uri::Authority;
 use http_body_util::Full;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -76,6 +77,7 @@ pub(crate) struct Connector {
     origin: Origin,
     resolver: Resolver,
     proxy_resolver: OnceLock<Resolver>,
+    passed_over: PassedOver,
     trust: Arc<Trust>,
     pub(crate) guard: Option<Guard>,
 }
@@ -85,6 +87,7 @@ impl Connector {
         Self {
             resolver: Resolver::new(origin.host(), origin.port()),
             proxy_resolver: OnceLock::new(),
+            passed_over: PassedOver::default(),
             origin,
             trust,
             guard,
@@ -124,7 +127,7 @@ impl Connector {
             if let Some(guard) = &self.guard {
                 guard.admit(&addresses)?;
             }
-            let connected = connect_to_any(&addresses).await;
+            let connected = self.passed_over.connect(&addresses).await;
             return connected.map_err(|error| self.failure(&error));
         };
         let resolver = || Resolver::new(proxy.host.trim_matches(['[', ']']), proxy.port);
@@ -132,7 +135,7 @@ impl Connector {
         let target = format!("{}:{}", origin.authority.host(), origin.port());
         let tunnel = async {
             let addresses = resolver.addresses().await.map_err(io::Error::other)?;
-            let (mut socket, address) = connect_to_any(&addresses).await?;
+            let (mut socket, address) = self.passed_over.connect(&addresses).await?;
             proxy.tunnel(&mut socket, &target).await?;
             Ok((socket, address))
         };
@@ -166,6 +169,28 @@ impl Connector {
     fn failure(&self, error: &(dyn std::error::Error + 'static)) -> Error {
         let action = format!("cannot connect to {}", self.origin.authority);
         Error::caused_by(&action, error)
+    }
+}
+
+/// The addresses that were silent or refused when a later one accepted. They are tried last, so that
+/// only one connection waits for them (RFC 8305, 4).
+#[derive(Default)]
+struct PassedOver(Mutex<Vec<SocketAddr>>);
+
+impl PassedOver {
+    async fn connect(&self, addresses: &[SocketAddr]) -> io::Result<(TcpStream, SocketAddr)> {
+        let mut ordered = addresses.to_vec();
+        let known = self.0.lock().clone();
+        ordered.sort_by_key(|address| known.contains(address));
+        let (socket, winner) = connect_to_any(&ordered).await?;
+        let mut passed_over = self.0.lock();
+        passed_over.retain(|address| *address != winner && ordered.contains(address));
+        for address in ordered.into_iter().take_while(|it| *it != winner) {
+            if !passed_over.contains(&address) {
+                passed_over.push(address);
+            }
+        }
+        Ok((socket, winner))
     }
 }
 
@@ -212,5 +237,22 @@ mod tests {
         assert_eq!(address, listening);
         let error = connect_to_any(&[refusing]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+    }
+
+    #[tokio::test]
+    async fn an_address_that_was_passed_over_is_tried_last() {
+        let first = TcpSocket::new_v4().unwrap();
+        first.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let second = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = [first.local_addr().unwrap(), second.local_addr().unwrap()];
+        let passed_over = PassedOver::default();
+        let winner = async || passed_over.connect(&addresses).await.unwrap().1;
+
+        assert_eq!(winner().await, addresses[1]);
+        let _first = first.listen(8).unwrap();
+        assert_eq!(winner().await, addresses[1]);
+        drop(second);
+        assert_eq!(winner().await, addresses[0]);
+        assert_eq!(*passed_over.0.lock(), addresses[1..]);
     }
 }
