@@ -8,6 +8,7 @@ mod error;
 mod foreign;
 mod json;
 mod keyword;
+mod redirect;
 mod scalar;
 
 use std::cell::RefCell;
@@ -240,6 +241,12 @@ impl<'a> Decoder<'a> {
         known: Option<&'static [&'static str]>,
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
+        if self.field_name() == "redirect"
+            && known.is_some_and(|known| known.contains(&"scheme"))
+            && let Some(text) = redirect::url_error(self.node)
+        {
+            return Err(DecodeError::from_text(text).locate(&self));
+        }
         let Value::Map(entries) = &self.node.value else {
             let remedy = foreign::map_remedy(self.field_name());
             return Err(self.mismatch_with("a map of fields", remedy));

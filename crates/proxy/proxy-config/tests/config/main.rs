@@ -31,6 +31,7 @@ mod mirroring;
 mod outliers;
 mod passthrough;
 mod plain_text;
+mod redirect_urls;
 mod reference;
 mod retrying;
 mod rewriting;
