@@ -2,4 +2,5 @@
 
 mod apply;
 mod churn;
+mod habits;
 mod settings;

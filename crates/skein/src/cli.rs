@@ -277,7 +277,7 @@ fn parse(line: &[OsString]) -> Result<(Command, Option<String>), clap::Error> {
 
 /// All commands, as the parser, the help, the completions and the manual pages see them.
 fn tree() -> clap::Command {
-    let root = namespace::hide_where_unused(Cli::command(), "skein");
+    let root = namespace::offer_where_used(Cli::command(), "skein");
     // Not at the top level, where `skein remove n1` would delete a key.
     let root = root.mut_subcommands(|noun| noun.mut_subcommands(alias_deletions));
     help::group_commands(node::shorten_help(root))

@@ -4,6 +4,7 @@
 //! unchanged.
 
 use std::io::{self, Write};
+use std::path::PathBuf;
 
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
@@ -18,8 +19,9 @@ use store_api::etcdserverpb::{RangeRequest, RangeResponse};
 use store_api::mvccpb::KeyValue;
 use store_client::prefix_end;
 
+use crate::documents::Inputs;
 use crate::manifest;
-use crate::selector::Selector;
+use crate::selector::{Selector, reference_to};
 use crate::submit::{self, ChangeFlags};
 
 /// Print one resource as YAML
@@ -48,14 +50,21 @@ pub struct List {
     kind: Option<Kind>,
 }
 
-/// Delete a resource that no other resource references
+/// Delete resources that no other resource references
 #[derive(Debug, clap::Args)]
+#[command(override_usage = "\
+skein config delete [OPTIONS] <KIND> [NAME]
+       skein config delete [OPTIONS] --file <FILE|DIR|->")]
 #[command(after_help = "\
-Example:
-  skein config delete Cluster api")]
+Examples:
+  skein config delete Cluster api
+  skein config delete -f shop.yaml")]
 pub struct Delete {
     #[command(flatten)]
-    selector: Selector,
+    selector: Option<Selector>,
+    /// Delete the resources that this input of `skein apply` defines, in one transaction; repeatable
+    #[arg(short = 'f', long = "file", value_name = "FILE|DIR|-", conflicts_with_all = ["kind", "name"])]
+    files: Vec<PathBuf>,
     #[command(flatten)]
     change: ChangeFlags,
 }
@@ -170,19 +179,26 @@ impl MeshCommand for List {
 
 impl MeshCommand for Delete {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let reference = self.selector.reference(session)?;
-        let missing = not_found(&reference);
+        let (deletes, omissions) = if let Some(selector) = self.selector {
+            (vec![selector.reference(session)?], Vec::new())
+        } else {
+            let loaded = Inputs::new(self.files).load(session.namespace())?;
+            let references = loaded.resources.iter().map(|it| reference_to(&it.id()));
+            (references.collect(), loaded.omissions)
+        };
+        let missing = match &deletes[..] {
+            [only] => not_found(only),
+            _ => CommandError::not_found(
+                "none of these resources exists; run `skein config list` to see all resources",
+            ),
+        };
         let request = change::ApplyRequest {
-            deletes: vec![reference],
+            deletes,
             ..self.change.request()
         };
-        let report = submit::send(
-            session,
-            &self.change.submission(request),
-            &self.change,
-            output,
-        )
-        .await?;
+        let request = self.change.submission(request);
+        let mut report = submit::send(session, &request, &self.change, output).await?;
+        report.warnings.extend(omissions);
         if report.is_empty() {
             Err(missing)
         } else {

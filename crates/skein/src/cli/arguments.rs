@@ -5,11 +5,14 @@ use std::ffi::{OsStr, OsString};
 use clap::{Args, Command};
 use cli_base::client::options::{Options, duration};
 
+use super::namespace;
+
 /// Moves connection flags from before the command's name to just after it.
 ///
 /// clap's global flags would be added to every command, including those that connect to nothing.
 pub(super) fn move_connection_flags(root: &Command, arguments: &[OsString]) -> Vec<OsString> {
-    let connection = Options::augment_args(Command::new("connection"));
+    let connection = Options::augment_args(Command::new("connection"))
+        .mut_arg("namespace", |flag| flag.short(namespace::SHORT));
     let mut rest = arguments.iter();
     let mut line: Vec<_> = rest.next().into_iter().collect();
     let (mut command, mut moved) = (root, Vec::new());

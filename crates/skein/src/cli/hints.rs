@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use clap::Command;
 use clap::error::{ContextKind, ContextValue};
 
-/// Commands that other tools have, separated by commas, and the hint for them.
-const GUESSES: &[(&str, &str)] = &[
+/// Commands and arguments that other tools have, separated by commas, and the hint for them.
+pub(super) const GUESSES: &[(&str, &str)] = &[
     (
         "ls,list",
         "use 'skein kv list' for keys, or 'skein config list' for config",
@@ -14,6 +14,55 @@ const GUESSES: &[(&str, &str)] = &[
     (
         "delete,rm",
         "use 'skein del' for a key, or 'skein config delete' for config",
+    ),
+    (
+        "create,replace,patch,reload,config apply,config create,config write,config set",
+        "use 'skein apply' to create or change config",
+    ),
+    (
+        "describe,config describe,config read",
+        "use 'skein config get' for a resource, or 'skein services' for the instances of a service",
+    ),
+    (
+        "revert,undo,reset,config revert,config undo,rollout undo,rollout revert,rollout rollback",
+        "use 'skein config rollback' to restore a version, or 'skein rollout abort' to undo the \
+         active roll-out",
+    ),
+    (
+        "log,config log,rollout history",
+        "use 'skein config history' for the versions of the config, or 'skein events' for what \
+         happened",
+    ),
+    ("rollout restart", "did you mean 'skein restart'?"),
+    (
+        "drain,cordon,maint,node drain",
+        "check with 'skein doctor --can-stop NODE', and then stop the node, which drains its \
+         connections",
+    ),
+    (
+        "force-leave,node remove,node rm",
+        "did you mean 'skein member remove'?",
+    ),
+    (
+        "catalog",
+        "use 'skein services' for the services, or 'skein status' for the nodes",
+    ),
+    (
+        "operator",
+        "use 'skein members' to list the servers, or 'skein member' to change them",
+    ),
+    (
+        "intention",
+        "use 'skein authz check' to test a call, or 'skein config list Authorization' for the \
+         policy",
+    ),
+    (
+        "config use-context,config get-contexts,config current-context",
+        "use 'skein context list' for your logins, or 'skein context use' to select one",
+    ),
+    (
+        "config history --limit <N>",
+        "here -n is the number of versions; select a namespace with --namespace",
     ),
     (
         "set",
@@ -24,7 +73,7 @@ const GUESSES: &[(&str, &str)] = &[
         "use 'skein put --ttl' for a key that expires, or 'skein lock' for a lock",
     ),
     (
-        "cluster,nodes",
+        "cluster,cluster-info,info,nodes,node list,node ls,node status",
         "use 'skein status' for the nodes, or 'skein config list Cluster' for backends",
     ),
     (
@@ -51,7 +100,9 @@ pub(super) fn suggest_commands(
     root: &Command,
     arguments: &[OsString],
 ) -> clap::Error {
-    let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand) else {
+    let unknown = error.get(ContextKind::InvalidSubcommand);
+    let Some(ContextValue::String(name)) = unknown.or_else(|| error.get(ContextKind::InvalidArg))
+    else {
         return error;
     };
     let (mut parent, mut path) = (root, Vec::new());

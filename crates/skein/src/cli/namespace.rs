@@ -22,6 +22,8 @@ pub(super) const NAMESPACED: &[(&str, &[&str])] = &[
     ("skein errors", &["cluster", "virtual_host"]),
     ("skein export envoy", &["files"]),
     ("skein forward", &[]),
+    ("skein import gateway-api", &[]),
+    ("skein import istio", &[]),
     ("skein plugin add", &[]),
     ("skein plugin list", &[]),
     ("skein plugin remove", &[]),
@@ -38,15 +40,21 @@ fn qualified_arguments(path: &str) -> Option<&'static [&'static str]> {
     entry.map(|entry| entry.1)
 }
 
-/// Hides the flag wherever it is unused in `command`, which is at `path`, and below it.
-pub(super) fn hide_where_unused(command: Command, path: &str) -> Command {
+/// The flag's short form, as in kubectl.
+pub(super) const SHORT: char = 'n';
+
+/// Hides the flag wherever it is unused in `command`, which is at `path`, and below it. Where it is
+/// used, it gets its short form unless another flag has that.
+pub(super) fn offer_where_used(command: Command, path: &str) -> Command {
+    let is_taken = (command.get_arguments()).any(|flag| flag.get_short() == Some(SHORT));
     let command = command.mut_args(|flag| match flag.get_id().as_str() {
-        "namespace" => flag.hide(qualified_arguments(path).is_none()),
+        "namespace" if qualified_arguments(path).is_none() => flag.hide(true),
+        "namespace" if !is_taken => flag.short(SHORT),
         _ => flag,
     });
     command.mut_subcommands(|child| {
         let path = format!("{path} {}", child.get_name());
-        hide_where_unused(child, &path)
+        offer_where_used(child, &path)
     })
 }
 

@@ -355,6 +355,11 @@ fn a_guessed_command_gets_a_hint_with_real_commands() {
         ("kv ls", "kv list"),
         ("kv rm k", "kv delete"),
         ("kv set k v", "kv put"),
+        ("node list", "status"),
+        ("revert", "config rollback"),
+        ("rollout undo", "config rollback"),
+        ("rollout restart web", "restart"),
+        ("drain m2", "doctor --can-stop NODE"),
     ] {
         let text = message(guess);
         assert!(text.contains(&format!("'skein {command}'")), "{text}");
@@ -364,6 +369,51 @@ fn a_guessed_command_gets_a_hint_with_real_commands() {
             let help = parse_line(&format!("{} --help", named.replace("--ttl", "--ttl 1s")));
             assert_eq!(help.unwrap_err().exit_code(), 0, "{named}");
         }
+    }
+}
+
+#[test]
+fn every_guess_gets_its_hint_and_every_hint_names_real_commands() {
+    for (guesses, hint) in hints::GUESSES {
+        for guess in guesses.split(',') {
+            let text = message(guess);
+            assert!(text.contains(hint), "{guess}: {text}");
+        }
+        for rest in hint.split("'skein ").skip(1) {
+            let (named, _) = rest.split_once('\'').unwrap();
+            let help = parse_line(&format!("{} --help", named.replace("--ttl", "--ttl 1s")));
+            assert_eq!(help.unwrap_err().exit_code(), 0, "{named}");
+        }
+    }
+}
+
+#[test]
+fn n_is_the_namespace_only_where_that_has_an_effect() {
+    assert_means("config list -n a", "config list --namespace a");
+    assert_means("-n a apply -f b", "apply -f b --namespace a");
+    assert_means(
+        "run -n a web -- echo -n",
+        "run --namespace a web -- echo -n",
+    );
+    assert_means("config history -n 3", "config history --limit 3");
+    assert!(message("config history -n a").contains("--namespace"));
+    // A key must not be deleted in the belief that the flag limits that.
+    for line in ["del k -n a", "-n a del k"] {
+        assert_eq!(parse_line(line).unwrap_err().exit_code(), 2, "{line}");
+    }
+}
+
+#[test]
+fn a_deletion_takes_either_a_name_or_files() {
+    for line in ["config delete -f a -f b", "config delete cluster a"] {
+        assert_means(line, line);
+    }
+    for line in [
+        "config delete",
+        "config delete -f a cluster b",
+        "config delete -f a cluster/b",
+    ] {
+        assert_eq!(parse_line(line).unwrap_err().exit_code(), 2, "{line}");
     }
 }
 
@@ -424,6 +474,7 @@ fn an_ignored_namespace_causes_a_warning() {
         "config diff 1",
         "config diff -f a",
         "config rollback",
+        "import istio a",
     ] {
         assert_eq!(warning(line), None, "{line}");
     }

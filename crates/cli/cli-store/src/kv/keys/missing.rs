@@ -63,8 +63,11 @@ async fn prefix_hint(key: &[u8], verb: &str, session: &Session) -> Option<String
     Some(format!("to {verb} {keys} below it, {remedy}"))
 }
 
-/// `None` unless `key` has the form `KIND` or `KIND/NAME`.
+/// `None` unless `key` is `nodes`, or has the form `KIND` or `KIND/NAME`.
 fn kind_hint(key: &[u8], verb: &str) -> Option<String> {
+    if matches!(key, b"node" | b"nodes") {
+        return Some("to list the nodes, use `skein status`".to_owned());
+    }
     let key = escape::line(key);
     let (kind, name) = key.split_once('/').unwrap_or((&key, ""));
     let kind: Kind = kind.parse().ok()?;
