@@ -22,3 +22,4 @@ mod run;
 mod samples;
 mod settings_restarts;
 mod settings_values;
+mod sticky;
