@@ -77,6 +77,16 @@ class Browser:
         actions = [{"type": kind, "value": key} for key in keys for kind in ("keyDown", "keyUp")]
         self.call("/actions", actions=[{"type": "key", "id": "keyboard", "actions": actions}])
 
+    def insert(self, text: str) -> None:
+        """Pastes into the field that has the focus."""
+        assert self.script("return document.execCommand('insertText', false, arguments[0])", text)
+
+    def requested_urls(self) -> set[str]:
+        """What pages have requested since the last call."""
+        events = [json.loads(entry["message"])["message"] for entry in self.call("/se/log", type="performance")]
+        sent = [event["params"] for event in events if event["method"] == "Network.requestWillBeSent"]
+        return {one["request"]["url"] for one in sent if one["documentURL"].startswith("http")}
+
     def script_errors(self) -> list[Any]:
         return [entry for entry in self.call("/se/log", type="browser") if entry["source"] != "network"]
 

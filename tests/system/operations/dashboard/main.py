@@ -7,10 +7,10 @@
 """Uses the dashboard of a real mesh in headless Chromium.
 
 Three nodes carry traffic, revert a bad roll-out, get 2,000 clusters and lose a node, while the browser checks what each
-page shows. A fourth, with the built-in CA, runs services.
+page shows. A fourth, with the built-in CA, runs services. `dashboard-long` has the slow scenarios, and
+`dashboard-firefox` repeats both checks in Firefox.
 """
 
-import argparse
 import itertools
 import json
 import random
@@ -20,16 +20,18 @@ import urllib.parse
 from pathlib import Path
 from string import Template
 
+from appearance import assert_looks_right, assert_tables_fit
 from harness.addresses import Ports
 from harness.browser import ENTER, ESCAPE, LEFT, RIGHT, TAB, Browser
-from harness.checks import passed, until
+from harness.checks import until
 from harness.client import request
 from harness.hosts import Process
 from harness.meshes import Mesh, loopback_nodes
 from harness.nodes import LoopbackNode, Node
-from harness.sandbox import Sandbox, sandbox
+from harness.sandbox import Sandbox
 from harness.traffic import Traffic
 from harness.upstreams import Upstream
+from steps import run_steps
 from store_pages import HOSTILE, StorePages, follow, start_ui
 
 LISTENERS_AND_CLUSTERS = """
@@ -98,42 +100,6 @@ TRAFFIC = [
     "api.example.com/v1/payments",
 ]
 
-# Returns the text whose contrast with its background is below WCAG's 4.5, and the controls that have no name.
-INACCESSIBLE = """
-const canvas = new OffscreenCanvas(1, 1).getContext("2d", { willReadFrequently: true });
-const luminance = (layers) => {
-  for (const colour of layers) { canvas.fillStyle = colour; canvas.fillRect(0, 0, 1, 1); }
-  const [r, g, b] = [...canvas.getImageData(0, 0, 1, 1).data].map((v) => ((v / 255 + 0.055) / 1.055) ** 2.4);
-  return 0.2126 * r + 0.7152 * g + 0.0722 * b + 0.05;
-};
-const behind = (e) => (e ? [...behind(e.parentElement), getComputedStyle(e).backgroundColor] : []);
-const faint = [...document.querySelectorAll("#app *")].filter((e) => {
-  if (![...e.childNodes].some((node) => node.nodeValue?.trim())) return false;
-  const style = getComputedStyle(e);
-  const ratio = luminance([e instanceof SVGElement ? style.fill : style.color]) / luminance(behind(e));
-  return e.tagName !== "title" && Math.max(ratio, 1 / ratio) < 4.5;
-});
-const unnamed = [...document.querySelectorAll("a, button, input, textarea")].filter(
-  (e) => !(e.textContent || e.ariaLabel || e.labels?.length));
-return [...faint, ...unnamed].map((e) => e.outerHTML);
-"""
-# Returns the tables that scroll sideways, and the words in their cells that are broken across lines.
-CRAMPED = """
-const tables = [...document.querySelectorAll(".table")];
-const found = tables.filter((e) => e.scrollWidth > e.clientWidth).map(() => "a table is too wide");
-for (const cell of document.querySelectorAll(arguments[0])) {
-  const texts = document.createTreeWalker(cell, NodeFilter.SHOW_TEXT);
-  for (let text; (text = texts.nextNode()); ) {
-    for (const word of text.data.matchAll(/(?<=^| )[a-z]{2,20}(?= |$)/gi)) {
-      const range = new Range();
-      range.setStart(text, word.index);
-      range.setEnd(text, word.index + word[0].length);
-      if (range.getClientRects().length > 1) found.push(word[0]);
-    }
-  }
-}
-return found;
-"""
 # Returns the pages whose links are on the screen, and large enough for a finger.
 TOUCHABLE = """
 return [...document.querySelectorAll("nav .group a")].filter((link) => {
@@ -173,29 +139,6 @@ class Shop:
     def get(self, target: str, node: Node) -> None:
         host, path = target.split("/", 1)
         request(f"http://{node.ip}:{self.ports['web']}/{path}", host=host)
-
-
-def assert_readable_in_both_themes(browser: Browser, path: str) -> None:
-    (text,) = browser.texts("main")
-    assert not re.search(r"undefined|NaN|\bnull\b|\[object", text), text
-    backgrounds = set()
-    for _ in range(2):
-        theme = "light" if browser.texts("#theme") == ["Dark theme"] else "dark"
-        assert not (elements := browser.script(INACCESSIBLE)), f"{path}, {theme}: {elements}"
-        backgrounds.add(browser.script("return getComputedStyle(document.body).backgroundColor"))
-        browser.screenshot(f"{path.split('?')[0]}-{theme}")
-        browser.script("document.getElementById('theme').click()")
-    assert len(backgrounds) == 2, backgrounds
-
-
-def assert_tables_fit(browser: Browser, path: str) -> None:
-    for width, cells in ((1280, "td.name"), (360, ".table td")):
-        browser.resize(width, 900)
-        browser.script("document.querySelector('.table')?.scrollIntoView()")
-        browser.screenshot(f"{path.split('?')[0]}-{width}")
-        assert not (found := browser.script(CRAMPED, cells)), f"{path} at {width} px: {found}"
-        assert browser.script("return document.documentElement.scrollWidth <= innerWidth"), f"{path} at {width} px"
-    browser.resize(1440, 900)
 
 
 def check_access(shop: Shop, _: Browser) -> None:
@@ -258,8 +201,7 @@ def check_every_page_in_both_themes(shop: Shop, browser: Browser) -> None:
     for path, expected in pages.items():
         browser.open(shop.dashboard + path)
         browser.expect(*expected)
-        assert_readable_in_both_themes(browser, path)
-        assert_tables_fit(browser, path)
+        assert_looks_right(browser, path)
 
 
 def check_the_keyboard_alone_is_enough(shop: Shop, browser: Browser) -> None:
@@ -298,6 +240,10 @@ def check_a_phone_reaches_every_page_through_the_menu(shop: Shop, browser: Brows
     assert pages == browser.texts("nav .group a") and pages[:2] == ["Overview", "Keys"], pages
     browser.click("nav a[href=explain]")
     browser.expect("h1", "Explain")
+    assert browser.script(TOUCHABLE) == []
+    follow(browser, "#menu")
+    browser.script("history.back()")
+    browser.expect("h1", "Overview")
     assert browser.script(TOUCHABLE) == []
     browser.resize(1440, 900)
 
@@ -377,9 +323,7 @@ def check_search_among_2000_clusters(shop: Shop, browser: Browser) -> None:
 
 def check_no_script_failed_or_left_the_origin(shop: Shop, browser: Browser) -> None:
     assert not (errors := browser.script_errors()), errors
-    events = [json.loads(entry["message"])["message"] for entry in browser.call("/se/log", type="performance")]
-    sent = [event["params"] for event in events if event["method"] == "Network.requestWillBeSent"]
-    urls = {one["request"]["url"] for one in sent if one["documentURL"].startswith("http")}
+    urls = browser.requested_urls()
     assert urls and all(url.startswith(shop.dashboard.rstrip("/")) for url in urls), urls
 
 
@@ -399,8 +343,7 @@ def check_keys_are_browsed_through_skein_ui_only(shop: Shop, browser: Browser) -
     follow(browser, ".key-name[href*=app]")
     browser.expect(".card", "103 keys", name, HOSTILE, "users/", "\\xff", "binary, 3 B")
     assert not browser.texts("main img, #create")
-    assert_readable_in_both_themes(browser, "keys")
-    assert_tables_fit(browser, "keys")
+    assert_looks_right(browser, "keys")
     for link, value in (("onerror", HOSTILE), ("base64", "00 41 ff")):
         follow(browser, f".key-name[href*={link}]")
         browser.expect("pre", value)
@@ -473,8 +416,7 @@ def check_calls_between_services(shop: Shop, browser: Browser) -> None:
     browser.expect("tbody tr", "reports/", "pid", "unknown", "it has read no keys over HTTP")
     browser.expect(".edge-label", "denied")
     until("both callers are shown", lambda: len(browser.texts(".edge")) == 2)
-    assert_readable_in_both_themes(browser, "services")
-    assert_tables_fit(browser, "services")
+    assert_looks_right(browser, "services")
     browser.click(".box[aria-label^=web]")
     until("only the calls of web are shown", lambda: len(browser.texts(".box")) == 2)
     browser.click("a[href*=Authorization]")
@@ -488,27 +430,9 @@ def check_calls_between_services(shop: Shop, browser: Browser) -> None:
 
 
 def check_keys_are_edited_and_the_store_is_shown(shop: Shop, browser: Browser) -> None:
-    def assert_looks_right(name: str) -> None:
-        assert_readable_in_both_themes(browser, name)
-        assert_tables_fit(browser, name)
-
-    StorePages(shop.box, shop.secure, browser, assert_looks_right).run()
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--screenshots", type=Path, metavar="DIR", help="save a picture of every page there")
-    arguments = parser.parse_args()
-    if arguments.screenshots:
-        arguments.screenshots.mkdir(parents=True, exist_ok=True)
-    with sandbox(isolated=True) as box:
-        browser, shop = Browser(box, arguments.screenshots), Shop(box)
-        # Each step starts from the state that the one before it left.
-        for name, step in list(globals().items()):
-            if name.startswith("check_"):
-                step(shop, browser)
-                passed(name.removeprefix("check_").replace("_", " "))
+    StorePages(shop.box, shop.secure, browser).run()
 
 
 if __name__ == "__main__":
-    main()
+    # Each step starts from the state that the one before it left.
+    run_steps(globals(), Shop)

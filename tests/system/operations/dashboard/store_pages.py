@@ -3,8 +3,8 @@
 import base64
 import json
 import urllib.parse
-from collections.abc import Callable
 
+from appearance import assert_looks_right
 from harness.browser import ENTER, Browser
 from harness.checks import until
 from harness.client import Response, request
@@ -38,10 +38,10 @@ def post(ui: str, action: object, page: str = "") -> Response:
 
 
 class StorePages:
-    """`node` has the built-in CA. `assert_looks_right` gets a name for the page that is open."""
+    """`node` has the built-in CA."""
 
-    def __init__(self, box: Sandbox, node: Node, browser: Browser, assert_looks_right: Callable[[str], None]) -> None:
-        self.box, self.node, self.browser, self.assert_looks_right = box, node, browser, assert_looks_right
+    def __init__(self, box: Sandbox, node: Node, browser: Browser) -> None:
+        self.box, self.node, self.browser = box, node, browser
         node.apply("{kind: KeyPolicy, name: shop, prefix: shop/, history: {versions: 20}, format: json}")
         for name, role in (("ann", "admin"), ("vic", "viewer")):
             box.skein("login", node.token(role), f"--context={name}", f"--name={name}")
@@ -77,7 +77,7 @@ class StorePages:
         self.browser.open(ui + DB)
         follow(self.browser, "#edit")
         self.browser.script("document.getElementById('draft').select()")
-        self.browser.devtools("Input.insertText", text=text)
+        self.browser.insert(text)
         follow(self.browser, "#preview")
         self.browser.expect(*outcome or ("#commit",))
 
@@ -91,6 +91,7 @@ class StorePages:
         browser.click("[name=search]")
         browser.press(f"ONERR{ENTER}")
         browser.expect(".card", "1 matching key", "shop/note")
+        assert browser.texts("mark") == ["onerr"] and not browser.texts("main img")
         follow(browser, ".key-name")
         browser.expect("pre", HOSTILE)
         assert not browser.texts("#edit, #delete")
@@ -105,6 +106,7 @@ class StorePages:
     def edit_through_a_conflict(self) -> None:
         self.preview(self.editor, "[\n2]")
         assert self.browser.texts(".removed, .added") == ["-1]\n", "+2]\n"]
+        assert self.browser.texts("#commit") == ["Commit"]
         self.skein("put", "shop/db", "[\r\n3]")
         self.commit(".notice.bad", "has changed since the preview")
         assert self.stored() == "[\\r\n3]"
@@ -113,25 +115,28 @@ class StorePages:
         self.browser.script("history.back()")
         follow(self.browser, "#preview")
         self.browser.expect(".card", "after you opened it", "-3]", "+2]")
-        self.assert_looks_right("key-preview")
+        assert self.browser.texts("#commit") == ["Overwrite"]
+        assert_looks_right(self.browser, "key-preview")
         self.commit()
         assert self.stored() == "[\\r\n2]"
 
     def refuse_a_broken_value_and_a_viewer(self) -> None:
         self.preview(self.editor, "[", ".notice.bad", "KeyPolicy/shop")
         assert not self.browser.texts("#commit")
-        self.preview(self.viewer, "4")
-        self.commit(".notice.bad", "viewer")
+        follow(self.browser, "#cancel")
+        self.browser.open(self.viewer + DB)
+        self.browser.expect(".card", "may only read")
+        assert not self.browser.texts("#edit, #delete")
         assert self.stored() == "[\\r\n2]"
 
     def create_and_delete(self) -> None:
         browser, name = self.browser, "<img src=x onerror=alert(1)>"
         browser.open(f"{self.editor}keys?prefix=shop/")
         follow(browser, "#create")
-        browser.devtools("Input.insertText", text=name)
+        browser.insert(name)
         browser.script("document.getElementById('draft').focus()")
-        browser.devtools("Input.insertText", text=json.dumps(HOSTILE))
-        self.assert_looks_right("key-new")
+        browser.insert(json.dumps(HOSTILE))
+        assert_looks_right(self.browser, "key-new")
         follow(browser, "#preview")
         self.commit()
         browser.expect("pre", HOSTILE)
@@ -160,9 +165,10 @@ class StorePages:
         ):
             response = post(self.editor, action)
             assert response.status == 400 and reason in response.text, response
+        for action in (creation("shop/new"), self.deletion("shop/db")):
+            response = post(self.viewer, action)
+            assert response.status == 400 and "may not write" in response.text, response
         refused = [
-            (self.viewer, creation("shop/new"), "viewer"),
-            (self.viewer, self.deletion("shop/db"), "viewer"),
             (self.editor, creation("late"), "since the preview"),
             (self.editor, self.deletion("shop/note"), "since the preview"),
         ]
@@ -178,7 +184,7 @@ class StorePages:
         self.skein("del", "shop/", "--prefix")
         browser.open(f"{self.editor}keys?prefix=shop/&history=true")
         browser.expect(".card", "ann", "deleted", "shop/db", "shop/note")
-        self.assert_looks_right("key-history")
+        assert_looks_right(self.browser, "key-history")
         follow(browser, ".restore")
         browser.expect(".card", "writes 2 keys and deletes 0", HOSTILE)
         self.commit()
@@ -202,7 +208,7 @@ class StorePages:
         browser.expect("tbody tr", "prefix shop/", self.node.name)
         browser.expect("tbody tr", "jobs/nightly", f"pid {holder.pid}")
         assert not browser.texts(".alerts .notice")
-        self.assert_looks_right("store")
+        assert_looks_right(self.browser, "store")
         browser.open(f"{self.editor}keys?prefix=jobs/nightly/")
         follow(browser, ".key-name")
         browser.expect(".card", "with a lease cannot be edited")
