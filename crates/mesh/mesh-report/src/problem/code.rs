@@ -4,6 +4,8 @@
 const LOG: &str = "journalctl -u skein -p warning  # on {name}";
 /// The command that shows what fills the store.
 const USAGE: &str = "skein ui  # the Store page has the largest prefixes";
+/// The command that shows every certificate. `skein cert list` shows only the managed ones.
+const CERTIFICATES: &str = "skein ui  # the Certificates page lists them";
 
 macro_rules! codes {
     ($($variant:ident = $name:literal, $command:expr;)*) => {
@@ -76,10 +78,10 @@ codes! {
     NodePinned = "node-pinned", "skein status";
     RolloutPaused = "rollout-paused", "skein rollout status";
     RolloutReverted = "rollout-reverted", "skein rollout status";
-    CertificateExpiring = "certificate-expiring", "skein cert list";
-    CertificateExpired = "certificate-expired", "skein cert list";
+    CertificateExpiring = "certificate-expiring", CERTIFICATES;
+    CertificateExpired = "certificate-expired", CERTIFICATES;
     CertificateMissing = "certificate-missing", "skein cert list";
-    CertificateUnusable = "certificate-unusable", "skein cert list";
+    CertificateUnusable = "certificate-unusable", CERTIFICATES;
     ServiceCertificateOverdue = "service-certificate-overdue", "skein cert list --services";
     ServiceCertificateMissing = "service-certificate-missing", "skein cert list --services";
     NoHealthyEndpoint = "no-healthy-endpoint", "skein endpoints";
@@ -135,5 +137,23 @@ impl Code {
                 | Self::StoreCallsFailing
                 | Self::StoreFull
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_that_a_secret_or_a_file_can_have_leads_to_the_list_of_all_certificates() {
+        for code in [
+            Code::CertificateExpiring,
+            Code::CertificateExpired,
+            Code::CertificateUnusable,
+        ] {
+            assert!(code.command("portal-tls").starts_with("skein ui "));
+        }
+        let missing = Code::CertificateMissing.command("shop.test");
+        assert_eq!(missing, "skein cert list");
     }
 }
