@@ -67,6 +67,7 @@ tls: { certificates: [{ certificate_chain: $home/partners.pem, private_key: $hom
 ---
 kind: VirtualHost
 name: guarded
+listeners: [edge]
 domains: [guarded.test]
 filters: [{ ext_authz: { url: "http://$authz", timeout: 5s } }]
 routes: [{ to: shop }]
