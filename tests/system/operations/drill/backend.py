@@ -1,7 +1,8 @@
-# part-of: drill
+# part-of: drill causes
 """One application: `backend.py PROTOCOL IP PORT CERTIFICATE`. It prints `listening` once it does.
 
 While the file PORT.flaky exists, it fails every third request. While PORT.slow exists, a request takes two seconds.
+With PORT.unavailable it returns 503, with PORT.hung it does not respond, and with PORT.closing it disconnects.
 """
 
 import itertools
@@ -25,9 +26,19 @@ def should_fail(port: int) -> bool:
 
 class Application(Handler):
     def do_GET(self) -> None:
-        if Path(f"{self.server.state}.slow").exists():
+        if self.behaves("slow"):
             time.sleep(2)
-        self.respond(500 if should_fail(self.server.state) else 200, "hello")
+        while self.behaves("hung"):
+            time.sleep(0.5)
+        if self.behaves("closing"):
+            self.close_connection = True
+        elif self.behaves("unavailable"):
+            self.respond(503)
+        else:
+            self.respond(500 if should_fail(self.server.state) else 200, "hello")
+
+    def behaves(self, behaviour: str) -> bool:
+        return Path(f"{self.server.state}.{behaviour}").exists()
 
     def do_POST(self) -> None:
         """Accepts spans."""

@@ -14,6 +14,7 @@ from pathlib import Path
 from clients import PAUSE_SECONDS, get
 from harness.certificates import make_certificate
 from harness.checks import TIMEOUT_SECONDS, until
+from harness.hosts import Host
 from harness.memory import with_memory
 from harness.nodes import Node
 from harness.traffic import Traffic
@@ -162,12 +163,26 @@ def few_descriptors(node: Node) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def dropping(node: Node, packets: str) -> Iterator[None]:
-    """Drops these incoming packets in the node's network namespace."""
-    rules = f"table inet drill {{\nchain input {{\ntype filter hook input priority 0\n{packets} drop\n}}\n}}\n"
-    node.host.run("nft", "-f", "-", stdin=rules)
+def filtering(host: Host, table: str, rule: str) -> Iterator[None]:
+    """Applies a rule to the incoming packets of the host's network namespace."""
+    rules = f"table inet {table} {{\nchain input {{\ntype filter hook input priority 0\n{rule}\n}}\n}}\n"
+    host.run("nft", "-f", "-", stdin=rules)
     yield
-    node.host.run("nft", "delete", "table", "inet", "drill")
+    host.run("nft", "delete", "table", "inet", table)
+
+
+def dropping(node: Node, packets: str) -> contextlib.AbstractContextManager[None]:
+    return filtering(node.host, "drill", f"{packets} drop")
+
+
+@contextlib.contextmanager
+def separated(bed: Testbed) -> Iterator[None]:
+    """No node reaches a server, but the check itself does."""
+    with contextlib.ExitStack() as rules:
+        for server in bed.mesh.servers:
+            others = ", ".join(it.ip for it in bed.mesh.nodes if it is not server)
+            rules.enter_context(dropping(server, f"ip saddr {{ {others} }}"))
+        yield
 
 
 @contextlib.contextmanager

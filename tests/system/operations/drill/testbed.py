@@ -33,7 +33,7 @@ class Backend:
         self.address = f"{ip}:{port}"
 
     def start(self, certificate: str = "") -> None:
-        protocol = PROTOCOLS[self.name]
+        protocol = PROTOCOLS.get(self.name, "http")
         command = [sys.executable, HERE / "backend.py", protocol, self.ip, self.port, certificate or self.name]
         self.process = self.host.start(self.name, *command)
         self.process.wait_for("listening")
@@ -101,6 +101,12 @@ class Testbed:
         self.n1.apply(config.substitute(addresses, home=self.box.home), "--wait=90s")
         self.box.skein("login", self.n1.token("monitor"))
         self.box.skein("env")
+
+    def add_backend(self, name: str) -> Backend:
+        """Starts a further HTTP backend."""
+        self.backends[name] = Backend(self.box, name, self.bridge.gateway, 9000 + len(self.backends))
+        self.backends[name].start()
+        return self.backends[name]
 
     def issue(self, name: str, days: int = 90) -> None:
         """Writes NAME.pem and NAME.key, which are valid for every virtual host that uses TLS."""
