@@ -108,10 +108,11 @@ fn a_reader_can_preview_but_learns_nothing_about_other_keys() {
         }
 
         root.set_policy(policy("r/")).await;
-        assert_eq!(
-            preview("r/a", &long).await.unwrap(),
-            CheckResponse::default()
-        );
+        let checked = CheckResponse {
+            is_denied: true,
+            ..CheckResponse::default()
+        };
+        assert_eq!(preview("r/a", &long).await.unwrap(), checked);
         assert_denied(ann.commit(request([create("r/a", &long)])).await);
         root.put("r/b", &long).await;
         let refusal = preview("r/a", &long).await.unwrap().refusal;
