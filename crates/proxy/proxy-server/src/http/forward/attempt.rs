@@ -262,7 +262,8 @@ fn classify(
         ExchangeEnd::Silent => {
             request.upstream.counters().resets_sent.increment();
             let silent = record.endpoint.as_ref();
-            record.repeat = silent.map(|it| format!("{} fell silent", it.label).into());
+            let reason = silent.map(|it| format!("sent again, because {} fell silent", it.label));
+            record.repeat = reason.map(Into::into);
             AttemptResult::Failed(AttemptFailure::Silent, ReplyReason::UpstreamSilent)
         }
         ExchangeEnd::Unresponsive => AttemptResult::NeedsRace,

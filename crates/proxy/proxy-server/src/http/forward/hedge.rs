@@ -286,7 +286,7 @@ impl<W: ResponseWriter, B: RequestBody> Hedge<'_, '_, W, B> {
         retries.avoid(endpoint);
         upstream.counters().retries.increment();
         let label = &upstream.endpoints[first.endpoint].label;
-        record.repeat = Some(format!("the probe of {label} timed out").into());
+        record.repeat = Some(format!("sent again, because the probe of {label} timed out").into());
         Some((endpoint, retries.fork(&self.race, 1)))
     }
 

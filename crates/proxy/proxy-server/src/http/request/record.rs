@@ -67,8 +67,8 @@ pub(crate) struct RequestRecord<'a> {
     pub(crate) attempts: u32,
     /// Why the latest attempt that got no response failed.
     pub(crate) cause: Option<Cause>,
-    /// Why it was sent again: a connect failed, or an endpoint that may have received it had not
-    /// responded.
+    /// Why it is listed even if it succeeds: it was retried after a failed connect, or sent again
+    /// although an endpoint that may have received it had not responded.
     pub(crate) repeat: Option<Box<str>>,
     pub(crate) request_id: String,
     /// What the configured filters recorded, if there are any.

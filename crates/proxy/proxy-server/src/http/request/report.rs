@@ -54,7 +54,7 @@ pub(crate) fn report(
         worker.failures.add_repeat(ended, || Failure {
             duration_micros: duration.as_micros() as u64,
             flow: flow.key(),
-            details: format!("sent again, because {reason}"),
+            details: reason.to_string(),
             ..describe(record, connection, head)
         });
     }

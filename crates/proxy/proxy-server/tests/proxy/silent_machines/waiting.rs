@@ -35,7 +35,10 @@ async fn an_unsent_request_leaves_an_unreachable_endpoint_before_its_timeout() {
         let yaml = with_standby(hole.address, standby.address, &format!("http: {http}"));
         let proxy = TestProxy::start(&yaml.replace("timeout: 5m", "timeout: 5s")).await;
         assert_eq!(post_statuses(&proxy, 6).await, [200; 6], "{http}");
-        assert_eq!(listed(&proxy), [], "nothing was sent twice");
+        let (address, reasons) = (hole.address, listed(&proxy).into_iter());
+        let retried = format!("retried, because the connect to {address} failed: connect timeout");
+        let reasons = Vec::from_iter(reasons.map(|it| it.details));
+        assert_eq!(reasons, [retried.as_str(); 6], "nothing was sent twice");
     }
 }
 

@@ -18,7 +18,8 @@ pub(super) fn note_connect_error(
     record.cause = error.cause(&upstream.cluster);
     if let (Some(cause), None) = (record.cause, &record.repeat) {
         let label = &upstream.endpoints[endpoint].label;
-        record.repeat = Some(format!("{label} failed: {cause}").into());
+        let reason = format!("retried, because the connect to {label} failed: {cause}");
+        record.repeat = Some(reason.into());
     }
 }
 
