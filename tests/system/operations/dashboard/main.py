@@ -369,6 +369,8 @@ def check_skein_ui_and_lost_nodes(shop: Shop, browser: Browser) -> None:
     assert redirect.stat().st_mode & 0o077 == 0
     assert request(urllib.parse.urljoin(url, "/ui/api/config")).status == 403
     browser.open(redirect.as_uri())
+    # Firefox abandons a script whose document is replaced.
+    until("the redirect is followed", lambda: browser.script("return location.href") == url)
     browser.expect(".connection", "from n1")
     assert browser.call("/url") == url
 
