@@ -290,12 +290,8 @@ fn a_call_to_a_service_is_one_row_and_a_failing_instance_shows_its_cause() {
 
     is_ready.store(false, Ordering::Relaxed);
     let expected = [(address.to_string(), "status 503")];
-    for line in [
-        "services",
-        "services web",
-        "endpoints",
-        "events --kind endpoint",
-    ] {
+    let events = "events --kind endpoint";
+    for line in ["services", "services web", "endpoints", events] {
         wait_for_causes(line, &expected, || lines(&mesh, line));
     }
     wait_for_causes("doctor", &expected, || {

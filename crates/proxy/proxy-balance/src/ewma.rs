@@ -144,7 +144,7 @@ impl Ewma {
     fn outage_at(&mut self, now: Instant) -> &mut Outage {
         self.failure_rate = self.failure_rate(now);
         self.updated_at = now;
-        self.outage.get_or_insert(Outage::new(now))
+        self.outage.get_or_insert_with(|| Outage::new(now))
     }
 
     /// Records a failed connect. Its request can go elsewhere, so the suspension does not grow.
