@@ -32,6 +32,9 @@ fn the_resources_of_a_file_are_deleted_together_and_only_in_their_namespace() {
     .exits(3);
     delete(&mesh, "", &["-n", "a"]).exits(1);
     delete(&mesh, &both, &[]).exits(4);
+    let of_b = CLUSTER.replace("name:", "namespace: b, name:");
+    let error = delete(&mesh, &of_b, &["-n", "a"]).exits(2).stderr;
+    assert!(error.contains("Cluster/b/api conflicts"), "{error}");
     assert_eq!((count(&mesh, "a"), count(&mesh, "b")), (2, 1));
 
     delete(&mesh, &both, &["-n", "a"]).ok();

@@ -183,8 +183,17 @@ impl MeshCommand for Delete {
             (vec![selector.reference(session)?], Vec::new())
         } else {
             let loaded = Inputs::new(self.files).load(session.namespace())?;
-            let references = loaded.resources.iter().map(|it| reference_to(&it.id()));
-            (references.collect(), loaded.omissions)
+            let ids = Vec::from_iter(loaded.resources.iter().map(proxy_config::Resource::id));
+            // As with a name: the flag must not seem to limit a deletion that reaches further.
+            if let Some(requested) = session.namespace()
+                && let Some(other) = ids.iter().find(|id| &*id.name.namespace != requested)
+            {
+                return Err(CommandError::usage(format!(
+                    "{other} conflicts with `--namespace {requested}`; nothing was deleted; remove \
+                     it from the input, or omit the flag"
+                )));
+            }
+            (ids.iter().map(reference_to).collect(), loaded.omissions)
         };
         let missing = match &deletes[..] {
             [only] => not_found(only),
