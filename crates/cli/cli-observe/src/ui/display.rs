@@ -99,10 +99,16 @@ pub(super) fn match_excerpt(bytes: &[u8], needle: &Needle) -> Option<[String; 3]
 }
 
 /// Whether a list would hide the value, or any other part of it looks like a credential.
-pub(super) fn has_secret(key: &[u8], value: &[u8]) -> bool {
+fn has_secret(key: &[u8], value: &[u8]) -> bool {
     let start = excerpt(value).unwrap_or_default();
     let whole = String::from_utf8_lossy(value);
     is_sensitive(key) || holds_credentials(&start) || holds_credentials(&whole)
+}
+
+/// Whether the text around a match may be a secret. Its field name may be further away, or be
+/// followed by neither `:` nor `=`.
+pub(super) fn reveals_secret(kv: &KeyValue, found: &[String; 3]) -> bool {
+    has_secret(&kv.key, &kv.value) || is_sensitive(found.concat().as_bytes())
 }
 
 /// Fails with the reason why the dashboard must not write or delete the key.
@@ -256,6 +262,22 @@ mod tests {
         assert!(has_secret(b"hook", format!("https://{padding}").as_bytes()));
         assert!(has_secret(b"db_password", b"1"));
         assert!(!has_secret(b"db", format!("{padding}\nhost: 1").as_bytes()));
+    }
+
+    #[test]
+    fn a_search_does_not_show_what_follows_a_sensitive_word() {
+        let reveals = |line: &str, needle| {
+            let kv = KeyValue {
+                key: "redis.conf".into(),
+                value: format!("{}\n{line}", "a".repeat(200)).into(),
+                ..Default::default()
+            };
+            let found = match_excerpt(&kv.value, &Needle::new(needle));
+            reveals_secret(&kv, &found.unwrap())
+        };
+        assert!(reveals("requirepass hunter2", "require"));
+        assert!(reveals("<password>hunter2</password>", "password"));
+        assert!(!reveals("maxmemory 2gb", "memory"));
     }
 
     #[test]

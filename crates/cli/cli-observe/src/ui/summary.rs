@@ -12,7 +12,7 @@ use store_api::search::Needle;
 use store_client::Client;
 
 use super::calls;
-use super::display::{TEXT_BYTES_MAX, excerpt, has_secret, match_excerpt};
+use super::display::{TEXT_BYTES_MAX, excerpt, match_excerpt, reveals_secret};
 use super::secrets::{holds_credentials, is_sensitive};
 
 /// How many keys are read at once.
@@ -60,8 +60,7 @@ async fn read(store: &Client, key: Bytes, needle: &Needle) -> Option<Value> {
         _ if is_sensitive(&kv.key) => ("hidden", None),
         None => ("binary", None),
         Some(text) if holds_credentials(&text) => ("hidden", None),
-        // The text around a match may be a secret whose field name is further away.
-        _ if found.is_some() && has_secret(&kv.key, &kv.value) => ("hidden", None),
+        _ if found.as_ref().is_some_and(|it| reveals_secret(&kv, it)) => ("hidden", None),
         text => ("text", text),
     };
     let found = found.filter(|_| text.is_some());
