@@ -21,6 +21,8 @@ REMOVES_WITHIN = 30
 # A release that hangs, or that gets only sparse requests, is undone within this time.
 UNDOES_WITHIN = 45
 REJOINS_WITHIN = 15
+# The default of a Service's `instance_wait`.
+INSTANCE_WAIT = 10
 # Only for a node that could not be reached during its removal.
 UNREADY_WITHIN = 10
 LOOKUPS_PER_SECOND = 2
@@ -192,8 +194,13 @@ def deploy(record: Record) -> Findings:
     ended_well = record.exit_code is not None and (record.exit_code != 0) == is_broken
     unserved = [request for request in record.requests if request.error or not request.release]
     if it.release == "hangs":
-        # Stopping that release resets all requests that it has received, which are more than the retry budget covers.
-        unserved = [r for r in unserved if r.status != 502 or not record.arrivals[r.id] or r in settled]
+        # Stopping that release resets all requests that it has received, and a POST must not be sent again.
+        lost = [r for r in unserved if r.kind == "POST" and r.status == 502 and record.arrivals[r.id]]
+        if it.endpoints == 1:
+            # A call that was held for the start of that release has used up its `instance_wait`.
+            held = [r for r in unserved if r.status == 503 and r.end - r.start > INSTANCE_WAIT]
+            lost += [r for r in held if record.arrivals[r.id]]
+        unserved = [r for r in unserved if r not in lost or r in settled]
     warnings = [str(event["message"]) for event in record.events if event["severity"] != "info"]
     return {
         "the command ended wrongly": [] if ended_well else [f"exit code {record.exit_code}"],

@@ -21,8 +21,8 @@ const BACK_OFF_FACTOR: u32 = 10;
 
 /// A retry policy. A request is retried only if that is safe: nothing of it was sent, or its method is
 /// idempotent and its body fits the route's `buffering`. `non_idempotent` and the gRPC conditions allow
-/// other methods. Retries need the cluster's budget, except to leave an endpoint that is silent or has
-/// received nothing.
+/// other methods. Retries need the cluster's budget, except to leave an endpoint that is silent, has
+/// received nothing, or resets the request after its removal.
 ///
 /// An endpoint may close an idle connection just as a request is sent on it. An idempotent request
 /// is then resent once, regardless of `when` and the budget, unless `times` is 0. This does not

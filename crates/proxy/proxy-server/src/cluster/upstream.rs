@@ -183,6 +183,15 @@ impl Upstream {
         self.endpoints.iter().for_each(|endpoint| endpoint.retire());
     }
 
+    /// Whether `endpoint` has been removed from the cluster since this upstream was built.
+    pub(crate) fn is_removed(&self, endpoint: usize) -> bool {
+        let endpoint = &self.endpoints[endpoint];
+        self.shared.endpoint_set.newest().is_some_and(|set| {
+            let mut current = set.cluster.endpoints.iter();
+            !current.any(|it| it.address == endpoint.address && it.instance == endpoint.instance)
+        })
+    }
+
     /// A permit for one in-flight request, if the cluster limits those. An overflow is counted.
     pub(crate) fn request_permit(&self, http: UpstreamHttp) -> Result<Option<Permit>, Overflow> {
         // Over HTTP/1.1 each request takes a connection, so the connection limit applies instead.

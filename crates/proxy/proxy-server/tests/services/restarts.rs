@@ -1,8 +1,12 @@
 //! Calls while an instance is away, and while a node stops.
 
-use testkit::eventually;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::harness::{Backend, TIMEOUT};
+use testkit::eventually;
+use tokio::sync::watch;
+
+use crate::harness::{Backend, TIMEOUT, read_request};
 use crate::support::{Mesh, expect, get, greeter};
 
 #[tokio::test]
@@ -49,4 +53,55 @@ async fn new_calls_are_served_while_a_stream_delays_the_shutdown_of_both_nodes()
         .map(|node| tokio::time::timeout(2 * TIMEOUT, node.server.drain(6 * TIMEOUT)));
     let (caller, host, ()) = tokio::join!(caller, host, calls);
     caller.and(host).expect("the drains end with the stream");
+}
+
+#[tokio::test(flavor = "local", start_paused = true)]
+async fn gets_outlast_the_stop_of_a_withdrawn_instance_that_hangs_and_a_post_is_not_repeated() {
+    const GETS: usize = 30;
+    for is_withdrawn in [true, false] {
+        let ((stop, is_stopped), received) = (watch::channel(false), Arc::new(AtomicUsize::new(0)));
+        let count = received.clone();
+        let hung = Backend::raw(move |mut stream, _| {
+            let (mut is_stopped, count) = (is_stopped.clone(), count.clone());
+            async move {
+                if read_request(&mut stream, &mut Vec::new(), 0)
+                    .await
+                    .is_some()
+                {
+                    count.fetch_add(1, Ordering::Relaxed);
+                    let _ = is_stopped.wait_for(|it| *it).await;
+                }
+            }
+        });
+        let (hung, previous) = (hung.await, Backend::with_body("api").await);
+        let mut mesh = Mesh::start("").await;
+        mesh.register("api", &[&hung]).await;
+        let mut clients = Vec::new();
+        for method in std::iter::once("POST").chain(["GET"; GETS]) {
+            let mut client = mesh.dial("api").await;
+            let request = format!("{method} / HTTP/1.1\r\nhost: api\r\n\r\n");
+            client.send(&request).await;
+            clients.push(client);
+        }
+        let have_arrived = || received.load(Ordering::Relaxed) > GETS;
+        eventually("the requests to arrive", have_arrived).await;
+        if is_withdrawn {
+            mesh.withdraw("api").await;
+        }
+        stop.send_replace(true);
+        assert_eq!(clients[0].response().await.status, 502);
+        let metric = |name| mesh.caller.metric(name, "service:api");
+        if !is_withdrawn {
+            let is_limited = || metric("cluster_upstream_rq_retry_overflow_total") > 0.0;
+            eventually("the budget to limit retries", is_limited).await;
+            continue;
+        }
+        let are_waiting = || metric("cluster_upstream_rq_pending_active") >= GETS as f64;
+        eventually("the GETs to wait for an instance", are_waiting).await;
+        mesh.register("api", &[&previous]).await;
+        for client in &mut clients[1..] {
+            assert_eq!(client.response().await.text(), "api");
+        }
+        assert_eq!(previous.seen().len(), GETS);
+    }
 }

@@ -183,6 +183,12 @@ impl Mesh {
         }
     }
 
+    /// Deregisters the instances of `service`, and closes all instances. Their calls continue.
+    pub(crate) async fn withdraw(&mut self, service: &str) {
+        self.hosted.iter().for_each(HostedInstance::close);
+        self.register(service, &[]).await;
+    }
+
     /// A new connection to the caller's proxy port.
     pub(crate) async fn proxy(&self) -> Client {
         Client::connect(listeners(&self.caller).proxy_port.unwrap()).await

@@ -296,7 +296,7 @@ impl<'a> RetryState<'a> {
         // A request that no endpoint has received adds no load by being sent.
         if failure != AttemptFailure::NotSent {
             self.retry_permit = upstream.shared.retry_permit(&upstream.cluster.limits);
-            if self.retry_permit.is_none() {
+            if self.retry_permit.is_none() && !self.was_dropped_by_removed(failure) {
                 counters.retry_overflows.increment();
                 self.denied = Some(ResponseFlag::UpstreamOverflow);
                 return false;
@@ -305,6 +305,13 @@ impl<'a> RetryState<'a> {
         self.count += 1;
         counters.retries.increment();
         true
+    }
+
+    /// An endpoint that is stopped drops all its requests at once, which no budget covers. That cannot
+    /// become a retry storm, because a removed endpoint gets no new requests.
+    fn was_dropped_by_removed(&self, failure: AttemptFailure) -> bool {
+        failure == AttemptFailure::Reset
+            && (self.failed.last()).is_some_and(|last| self.upstream.is_removed(*last))
     }
 
     fn asks_for_retry(&self, failure: AttemptFailure, upload: &UploadState) -> bool {
