@@ -112,6 +112,7 @@ fn read(instance: &LocalInstance) -> Reading {
         // A tunnel has no latency, and a request gets its latency just before its outcome.
         let ended = latency.count().min(outcomes.total());
         sum.responses += ended.saturating_sub(outcomes.abandoned);
+        sum.begun += hosted.begun_responses();
         sum.abandoned += outcomes.abandoned;
         sum.slow += latency.0[first_slow..].iter().sum::<u64>();
         sum.waiting += hosted.waiting();

@@ -33,6 +33,8 @@ pub struct Reading {
     pub errors: u64,
     /// The requests that have ended with a response. Tunnels are not among them.
     pub responses: u64,
+    /// The responses that have begun and then lasted, such as streams. They need not have ended.
+    pub begun: u64,
     /// The requests whose client gave up before a response.
     pub abandoned: u64,
     /// The requests that ended after more than a few seconds.

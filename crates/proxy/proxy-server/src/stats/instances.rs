@@ -46,6 +46,8 @@ pub(crate) struct InstanceState {
     /// The calls in flight of [`CallKind::Tunnel`].
     tunnels: AtomicU64,
     waiting: WaitingCalls,
+    /// The calls that got a response, and then stayed in flight.
+    begun: AtomicU64,
     ending_streams: Notify,
     is_closed: AtomicBool,
     is_failing: AtomicBool,
@@ -71,6 +73,8 @@ pub(crate) enum CallKind {
     Request,
     /// A request for whose response the client is waiting.
     Waiting,
+    /// A request whose response body is being relayed.
+    Responding,
     /// An event stream or a gRPC stream, which may or may not.
     Stream,
     /// An upgraded or TCP connection, which stays open even while it is idle.
@@ -103,6 +107,7 @@ impl HostedInstances {
             streams: AtomicU64::new(0),
             tunnels: AtomicU64::new(0),
             waiting: WaitingCalls::default(),
+            begun: AtomicU64::new(0),
             ending_streams: Notify::new(),
             is_closed: AtomicBool::new(false),
             is_failing: AtomicBool::new(false),
@@ -176,6 +181,11 @@ impl HostedInstance {
     pub fn waiting(&self) -> u64 {
         let cohorts = self.state.waiting.cohorts.iter();
         cohorts.map(|it| it.load(Ordering::SeqCst)).sum()
+    }
+
+    /// The number of waits that have ended with the start of a stream, a tunnel or a long response.
+    pub fn begun_responses(&self) -> u64 {
+        self.state.begun.load(Ordering::Relaxed)
     }
 
     /// A time for which some request has waited at least. It is measured between the calls of this
@@ -297,9 +307,11 @@ impl CallGuard<'_> {
         }
         if kind == CallKind::Waiting {
             self.cohort = self.instance.waiting.open.load(Ordering::SeqCst);
+        } else if previous == CallKind::Waiting && kind != CallKind::Request {
+            self.instance.begun.fetch_add(1, Ordering::Relaxed);
         }
         let counter = |kind| match kind {
-            CallKind::Request => None,
+            CallKind::Request | CallKind::Responding => None,
             CallKind::Waiting => Some(&self.instance.waiting.cohorts[self.cohort]),
             CallKind::Stream => Some(&self.instance.streams),
             CallKind::Tunnel => Some(&self.instance.tunnels),
@@ -374,6 +386,7 @@ mod tests {
         stuck.set_kind(CallKind::Stream);
         drop(short);
         assert_eq!((instance.waiting(), longest(20)), (0, Duration::ZERO));
+        assert_eq!(instance.begun_responses(), 1);
     }
 
     #[test]

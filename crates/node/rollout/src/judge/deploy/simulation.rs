@@ -211,6 +211,36 @@ fn long_polls_delay_a_good_release_only_until_its_first_response() {
 }
 
 #[test]
+fn a_release_passes_whose_responses_begin_slowly_and_outlast_the_trial() {
+    let verdict = |responds: bool| {
+        let (mut before, mut log) = (CallLog::default(), CallLog::default());
+        let streaming = |second: u64| Reading {
+            begun: 2 * second.saturating_sub(2) * u64::from(responds),
+            waiting: if responds { 4 } else { 2 * second },
+            longest_wait_ms: if responds { 1000 } else { 1000 * second },
+            ..Reading::default()
+        };
+        // The previous release began with a quick request, so it shows no slow start.
+        for second in 1..100 {
+            let reading = Reading {
+                finished: 2 * second,
+                responses: 2 * second,
+                waiting: 4,
+                longest_wait_ms: 2000,
+                ..Reading::default()
+            };
+            before.record(reading, 1000 * second);
+        }
+        (1..100).find_map(|second| {
+            log.record(streaming(second), 1000 * second);
+            log.judge(&before, Control::default(), TRIAL_MS)
+        })
+    };
+    assert_eq!(verdict(true), Some(Ok(())));
+    assert!(matches!(verdict(false), Some(Err(_))));
+}
+
+#[test]
 fn a_slow_start_passes_if_the_previous_release_had_one() {
     let slow: Release<'_> = &|_, _| Reply::At(20_000);
     for clients in [[PAGES], [impatient(PAGES, 2000)]] {

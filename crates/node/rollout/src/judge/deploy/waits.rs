@@ -56,8 +56,8 @@ impl Waits {
     pub(super) fn record(&mut self, reading: Reading, now_ms: u64) {
         let last = std::mem::replace(&mut self.last, reading);
         self.now_ms = now_ms;
-        if reading.responses > last.responses {
-            if last.responses == 0 {
+        if reading.responses > last.responses || reading.begun > last.begun {
+            if !last.has_responded() {
                 self.startup_ms = self.silence_ms();
             }
             self.silence = None;
@@ -67,7 +67,7 @@ impl Waits {
                 abandoned: last.abandoned,
             });
         } else if self.unanswered() == 0 {
-            // The requests that waited have become streams.
+            // The requests that waited have resumed their uploads.
             self.silence = None;
         }
         let abandoned = reading.abandoned.saturating_sub(last.abandoned);
@@ -122,7 +122,7 @@ impl Waits {
         let has_stopped = count >= SEVERAL
             && self.is_stalled()
             && self.last.longest_wait_ms > baseline.longest_wait_ms;
-        let is_silent = self.silence.is_some() && (self.last.responses == 0 || has_stopped);
+        let is_silent = self.silence.is_some() && (!self.last.has_responded() || has_stopped);
         // Some long polls end only when their client gives up.
         let is_usual =
             before.patience_ms() >= EXTENSION_MAX_MS || 2 * baseline.abandoned > baseline.ended;
@@ -191,6 +191,12 @@ impl Waits {
 
     fn unanswered(&self) -> u64 {
         self.stalled() + self.abandoned_in_silence()
+    }
+}
+
+impl Reading {
+    fn has_responded(&self) -> bool {
+        self.responses > 0 || self.begun > 0
     }
 }
 

@@ -81,7 +81,9 @@ impl UploadState {
             CallKind::Tunnel
         } else if may_be_endless {
             CallKind::Stream
-        } else if self.progress.has_response_data.get() || self.awaits_client() {
+        } else if self.progress.has_response_data.get() {
+            CallKind::Responding
+        } else if self.awaits_client() {
             CallKind::Request
         } else {
             CallKind::Waiting
