@@ -9,9 +9,9 @@
 mod tolerance;
 
 pub use importing::change;
+pub use model::reason::VOTER_WARNING;
 pub use tolerance::{
-    LOST_LOG_WARNING, VOTER_WARNING, failure_tolerance, has_lost_log, is_working_voter,
-    voter_problem,
+    LOST_LOG_WARNING, failure_tolerance, has_lost_log, is_working_voter, voter_problem,
 };
 
 /// Declares a module with the generated messages, clients and servers of one package.

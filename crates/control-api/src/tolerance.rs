@@ -1,9 +1,8 @@
 //! Computes how many more voter failures the store cluster can survive.
 
-use crate::v1::{ConfigState, NodeStatus, Role, StatusResponse, VoterState};
+use model::reason::warned_voter_problem;
 
-/// The subject of the warning from which a 0.6 command learns of an unhealthy voter.
-pub const VOTER_WARNING: &str = "unhealthy voter";
+use crate::v1::{ConfigState, NodeStatus, Role, StatusResponse, VoterState};
 
 /// The subject of the warning of a server whose log was deleted or moved while it ran.
 pub const LOST_LOG_WARNING: &str = "lost log";
@@ -18,8 +17,7 @@ pub fn voter_problem(node: &NodeStatus) -> Option<&str> {
     if node.voter_state() != VoterState::Unspecified {
         return Some(node.voter_problem.as_str()).filter(|it| !it.is_empty());
     }
-    let warning = node.warnings.iter().find(|it| it.about == VOTER_WARNING);
-    warning.map(|it| it.fault.as_str())
+    warned_voter_problem(node.warnings.iter().map(|it| (&*it.about, &*it.fault)))
 }
 
 /// Whether a voter counts towards the failure tolerance.
@@ -47,6 +45,7 @@ pub fn failure_tolerance(status: &StatusResponse, voters: &[u64]) -> Option<usiz
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::VOTER_WARNING;
 
     #[test]
     fn dead_stopped_and_unhealthy_voters_reduce_the_tolerance_and_learners_do_not_count() {

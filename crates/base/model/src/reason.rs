@@ -8,7 +8,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::legacy::{
-    is_last_instance_held, is_store_failure, is_unknown_method, split_not_judged, split_remedy,
+    VOTER_WARNING, is_last_instance_held, is_store_failure, is_unknown_method,
+    split_document_error, split_not_judged, split_remedy, warned_voter_problem,
 };
 
 /// Why a server refused a call, where the gRPC code is not specific enough.

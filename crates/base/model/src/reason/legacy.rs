@@ -80,9 +80,25 @@ pub fn is_last_instance_held(waiting: &str) -> bool {
     waiting.starts_with("the last healthy instance is not restarted")
 }
 
+/// The subject of the warning that is all that 0.6 sends, or reads, about an unhealthy voter.
+pub const VOTER_WARNING: &str = "unhealthy voter";
+
+/// Why a voter does not count, from the subjects and texts of its node's warnings.
+pub fn warned_voter_problem<'a>(
+    mut warnings: impl Iterator<Item = (&'a str, &'a str)>,
+) -> Option<&'a str> {
+    warnings.find_map(|(subject, text)| (subject == VOTER_WARNING).then_some(text))
+}
+
 /// Separates a problem from its remedy.
 pub fn split_remedy(text: &str) -> Explanation {
     Explanation::from_sentence(text)
+}
+
+/// Separates the defect of a document from its remedy. The key before them may contain `; `.
+pub fn split_document_error(text: &str) -> Explanation {
+    let (cause, remedy) = text.rsplit_once("; ").unwrap_or((text, ""));
+    Explanation::new(cause, remedy)
 }
 
 /// Separates the reason of a roll-out from the fields that were not judged.
