@@ -51,7 +51,7 @@ pub enum VoterState {
         /// The uptime from which it counts again.
         needed_secs: u64,
     },
-    /// It has just failed to send a report, for this reason.
+    /// It has just failed to send a report, for this reason. Nothing else is known against it.
     Unresponsive(String),
 }
 
@@ -136,9 +136,6 @@ impl Evidence {
             (VoterState::NoQuorum, _) => None,
             (VoterState::Working, Some(Fresh::OutOfRaft)) => Some(VoterState::Absent),
             (VoterState::Working, _) if self.is_absent => Some(VoterState::Absent),
-            (VoterState::Working, Some(Fresh::Missing(reason))) => {
-                Some(VoterState::Unresponsive(reason.clone()))
-            }
             (VoterState::Working, _) => None,
             (problem, _) => Some(problem.clone()),
         };
@@ -146,7 +143,12 @@ impl Evidence {
             .or_else(|| (self.is_client_port_blocked).then_some(VoterState::ClientPortBlocked))
             .or_else(|| self.is_disk_full.then_some(VoterState::DiskFull))
             .or_else(|| self.crash_loop())
-            .unwrap_or_else(|| self.raft.clone())
+            .unwrap_or_else(|| match (&self.raft, &self.fresh) {
+                (VoterState::Working, Some(Fresh::Missing(reason))) => {
+                    VoterState::Unresponsive(reason.clone())
+                }
+                (state, _) => state.clone(),
+            })
     }
 
     fn crash_loop(&self) -> Option<VoterState> {

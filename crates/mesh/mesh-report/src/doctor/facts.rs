@@ -197,7 +197,8 @@ impl NodeFacts {
         Evidence {
             name: self.name.clone(),
             is_down: self.is_down,
-            is_disk_full: self.checkup.iter().any(Checkup::is_data_directory_full),
+            is_disk_full: (self.checkup.as_ref())
+                .map_or(self.voter.is_disk_full, Checkup::is_data_directory_full),
             crashes: self.crashes,
             fresh: Some(fresh),
             ..self.voter.clone()

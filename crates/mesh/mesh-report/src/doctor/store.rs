@@ -128,7 +128,11 @@ fn add_unhealthy_voter(check: &mut Check, facts: &Facts, node: &NodeFacts, state
 
 fn add_no_tolerance(check: &mut Check, facts: &Facts) {
     let message = "no failures left: the loss of one more voter stops writes".to_owned();
-    if facts.voters >= 3 {
+    if facts.voters >= 3 && lacks_only_reports(facts) {
+        let message = "it is not confirmed that one more voter may fail".to_owned();
+        let remedy = "stop no server until every voter responds to `skein doctor`";
+        check.advise(Outcome::Warning, None, message, remedy);
+    } else if facts.voters >= 3 {
         let remedy = "repair the voters that are unhealthy or down";
         check.add(Code::QuorumAtRisk, Outcome::Failure, None, message, remedy);
     } else if facts.voters == 2 && has_shrunk(facts) {
@@ -148,6 +152,15 @@ fn add_no_tolerance(check: &mut Check, facts: &Facts) {
         let remedy = "run three or five servers in production";
         check.advise(Outcome::Warning, None, message, remedy);
     }
+}
+
+/// Whether a voter could fail if those that missed their reports counted. They still take part in
+/// Raft and may only be busy. Raft notices within seconds if they have failed.
+fn lacks_only_reports(facts: &Facts) -> bool {
+    let states = facts.voter_states().into_iter().map(|(_, state)| state);
+    let usable =
+        states.filter(|it| matches!(it, VoterState::Working | VoterState::Unresponsive(_)));
+    usable.count() > facts.voters / 2 + 1
 }
 
 fn has_shrunk(facts: &Facts) -> bool {

@@ -70,6 +70,21 @@ fn a_full_data_directory_fails_its_voter_under_one_code() {
 }
 
 #[test]
+fn a_missed_report_refuses_a_stop_but_is_not_a_failure() {
+    let mut facts = healthy();
+    facts.nodes[1].missing = Some("timed out".to_owned());
+    assert_eq!(codes(&facts), ["node-unexamined"]);
+    let findings = examine(&facts).findings;
+    assert!(findings.iter().all(|it| it.outcome != Outcome::Failure));
+    assert!(!can_stop(&facts, "n3"));
+
+    // It does not hide what was known before.
+    (facts.nodes[1].checkup, facts.nodes[1].voter.is_disk_full) = (None, true);
+    assert_eq!(states(&facts)[1], VoterState::DiskFull);
+    assert!(codes(&facts).iter().any(|it| it == "quorum-at-risk"));
+}
+
+#[test]
 fn a_low_disk_and_a_full_one_without_the_data_fail_no_voter() {
     let mut facts = healthy();
     add_disk(&mut facts.nodes[1], Some(true), 64);
@@ -153,7 +168,9 @@ proptest! {
             }
         }
         let is_at_risk = codes(&facts).iter().any(|it| it == "quorum-at-risk");
-        prop_assert_eq!(is_at_risk, tolerance == 0 && voters >= 3);
+        let is_usable = |it: &&VoterState| matches!(it, VoterState::Working | VoterState::Unresponsive(_));
+        let has_spare = states.iter().filter(is_usable).count() > voters / 2 + 1;
+        prop_assert_eq!(is_at_risk, !has_spare && voters >= 3);
         // Each piece of evidence counts, and costs at most one voter.
         let failed = states.iter().filter(|it| !it.is_working()).count();
         prop_assert!((harms.len().min(1)..=harms.len()).contains(&failed), "{:?}", states);

@@ -76,8 +76,13 @@ pub(super) async fn fetch_checkups(
     let fetched = Arc::new(reporters.checkups(plan).await);
     let reports = fetched.reports.iter();
     let full = reports.filter(|(_, it)| it.checkup.iter().any(Checkup::is_data_directory_full));
-    let full = full.map(|(name, _)| name.to_string()).collect();
-    sources.status.surveyed.lock().full = full;
+    let full = full.map(|(name, _)| name.to_string());
+    {
+        let known = &mut sources.status.surveyed.lock().full;
+        // A missed report does not show that a directory has space again.
+        known.retain(|name| fetched.missing.keys().any(|it| it.as_str() == name));
+        known.extend(full);
+    }
     if dialed_max > 0 {
         let checkups = Arc::clone(&fetched);
         let blocked = blocking::run(move || {
