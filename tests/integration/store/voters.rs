@@ -79,6 +79,8 @@ fn a_voter_with_a_full_data_directory_counts_nowhere() {
     until("the status names the cause", || {
         (mesh.nodes[2].status_of("n2")).is_some_and(|it| it["voter_error"] == cause)
     });
+    let refusal = n1.skein(&["member", "remove", "n3"]).exits(3).stderr;
+    assert!(refusal.contains(&format!("n2, but {cause}")), "{refusal}");
     let dashboard = open_dashboard(n1);
     let overview = view(&dashboard.next(), "overview");
     assert_eq!(overview["failure_tolerance"], 0);

@@ -1,7 +1,7 @@
 //! `skein member add`, `update`, `remove` and `promote`.
 //!
-//! The leader decides whether a change is safe. This module resolves member names and reports the
-//! effect on the quorum.
+//! The leader decides by Raft's state whether a change is safe. This module resolves member names,
+//! checks what Raft does not know, and reports the effect on the quorum.
 
 use std::io::{self, Write};
 use std::num::NonZeroU16;
@@ -146,6 +146,7 @@ impl MeshCommand for Remove {
             .collect();
         let member = find_member(&all, &self.member)?;
         let status = session.status().await?;
+        check_remaining_voters(&member, &members, &status)?;
         // Before the removal, which may take away the server that this command uses.
         if let Some(node) = nodes.iter().find(|it| it.name == member.name) {
             identities::warn_of_usable_token(session, node, output).await;
@@ -163,6 +164,38 @@ impl MeshCommand for Remove {
             .map_err(|error| map_refusal(error, &member))?
             .members;
         output.show(&ChangeReport::new("removed", &member, &members, &status))
+    }
+}
+
+/// Refuses to remove a working voter if the quorum would then depend on one that Raft takes for
+/// healthy, but that is about to fail. The removal of a failed voter never makes that worse.
+fn check_remaining_voters(
+    removed: &Member,
+    members: &[Member],
+    status: &v1::StatusResponse,
+) -> Result<(), CommandError> {
+    let voters = Vec::from_iter(members.iter().filter(|it| !it.is_learner).map(|it| it.id));
+    let nodes = status.nodes.iter().filter(|it| voters.contains(&it.id));
+    let (working, failed): (Vec<_>, Vec<_>) =
+        nodes.partition(|it| control_api::is_working_voter(it));
+    if working.iter().all(|it| it.id != removed.id) {
+        return Ok(());
+    }
+    let (left, quorum) = (working.len() - 1, (voters.len() - 1) / 2 + 1);
+    let unstable = [v1::VoterState::DiskFull, v1::VoterState::Crashing];
+    match failed
+        .iter()
+        .find(|it| unstable.contains(&it.voter_state()))
+    {
+        Some(node) if left < quorum => Err(CommandError::new(
+            ErrorKind::Refused,
+            format!(
+                "cannot remove {}: the quorum would depend on {}, but {}; first repair it (see \
+                 `skein doctor`), or add members",
+                removed.name, node.name, node.voter_problem
+            ),
+        )),
+        _ => Ok(()),
     }
 }
 
@@ -412,6 +445,37 @@ mod tests {
             text.contains("is now a voter") && text.contains("1 may fail"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_removal_must_not_make_the_quorum_depend_on_a_voter_that_is_about_to_fail() {
+        use v1::VoterState::{Crashing, DiskFull, Down, Unconfirmed, Working};
+        // The first voter is removed.
+        for (states, is_refused) in [
+            (&[Working, DiskFull, Working][..], true),
+            (&[Working, Crashing, Working], true),
+            (&[Working, DiskFull], true),
+            (&[Working, Working, Working], false),
+            (&[DiskFull, Working, Working], false),
+            (&[Down, DiskFull, Working], false),
+            (&[Working, DiskFull, Working, Working], false),
+            (&[Working], false),
+            // The leader judges this itself.
+            (&[Working, Unconfirmed, Working], false),
+        ] {
+            let node = |(id, &state): (u64, &v1::VoterState)| v1::NodeStatus {
+                id,
+                voter_state: state.into(),
+                ..v1::NodeStatus::default()
+            };
+            let status = v1::StatusResponse {
+                nodes: (1..).zip(states).map(node).collect(),
+                ..v1::StatusResponse::default()
+            };
+            let members = Vec::from_iter(status.nodes.iter().map(|it| member(it.id, "n", false)));
+            let result = check_remaining_voters(&members[0], &members, &status);
+            assert_eq!(result.is_err(), is_refused, "{states:?}");
+        }
     }
 
     #[test]
