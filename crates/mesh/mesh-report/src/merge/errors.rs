@@ -18,7 +18,7 @@ const HOP_MARGIN_MS: u64 = 5_000;
 
 /// The failures of these nodes, newest first.
 pub fn errors<'a>(reports: impl IntoIterator<Item = (&'a NodeName, &'a Report)>) -> Vec<ErrorRow> {
-    let mut first_hops: HashMap<&str, Vec<ErrorRow>> = HashMap::new();
+    let mut first_hops: HashMap<&str, Vec<Call>> = HashMap::new();
     let (mut second_hops, mut rows) = (Vec::new(), Vec::new());
     for (node, report) in reports {
         for failure in &report.failures {
@@ -27,25 +27,70 @@ pub fn errors<'a>(reports: impl IntoIterator<Item = (&'a NodeName, &'a Report)>)
                 second_hops.push((failure, row));
             } else if cluster.is_some_and(|it| it.contains("/service:")) {
                 let calls = first_hops.entry(call_id(failure)).or_default();
-                calls.push(row);
+                calls.push(Call::new(row));
             } else {
                 rows.push(row);
             }
         }
     }
-    // Oldest first, so that the last attempt decides.
-    second_hops.sort_by_key(|(failure, _)| failure.time_ms);
+    // Newest first, so that a call meets its last attempt before the earlier ones.
+    second_hops.sort_by_key(|(failure, _)| Reverse(failure.time_ms));
     for (second, row) in second_hops {
         let calls = first_hops.get_mut(call_id(second)).into_iter().flatten();
-        let calls = calls.filter(|first| is_same_call(first, &row));
-        match calls.min_by_key(|first| first.time_ms.abs_diff(second.time_ms)) {
-            Some(first) => join(first, row),
+        let calls = calls.filter(|call| call.accepts(&row));
+        let nearest = calls.min_by_key(|call| {
+            let distance = call.row.time_ms.abs_diff(row.time_ms);
+            (!call.lacks_as_last_attempt(&row), distance)
+        });
+        match nearest {
+            Some(call) => call.join(row),
             None => rows.push(row),
         }
     }
-    rows.extend(first_hops.into_values().flatten());
+    rows.extend(first_hops.into_values().flatten().map(|call| call.row));
     rows.sort_by_cached_key(|it| (Reverse(it.time_ms), it.node.clone(), it.request_id.clone()));
     rows
+}
+
+/// A first hop. It takes one second hop for each of its attempts, so that it hides no other call.
+struct Call {
+    row: ErrorRow,
+    has_last_attempt: bool,
+    /// The earlier attempts that have no second hop yet.
+    unmatched_attempts: u32,
+}
+
+impl Call {
+    fn new(row: ErrorRow) -> Self {
+        Self {
+            has_last_attempt: false,
+            unmatched_attempts: row.attempts.saturating_sub(1),
+            row,
+        }
+    }
+
+    fn accepts(&self, second: &ErrorRow) -> bool {
+        is_same_call(&self.row, second)
+            && (self.unmatched_attempts > 0 || self.lacks_as_last_attempt(second))
+    }
+
+    fn lacks_as_last_attempt(&self, second: &ErrorRow) -> bool {
+        !self.has_last_attempt && is_last_attempt(&self.row, second)
+    }
+
+    /// Only the instance's node knows why it sent no response of the instance. If it sent none at
+    /// all, the caller's node has given up, and knows why.
+    fn join(&mut self, second: ErrorRow) {
+        if self.lacks_as_last_attempt(&second) {
+            self.has_last_attempt = true;
+            if second.status != 0 && !second.reason.is_empty() {
+                (self.row.reason, self.row.cause) = (second.reason, second.cause);
+            }
+        } else {
+            self.unmatched_attempts -= 1;
+        }
+        self.row.caller = second.caller;
+    }
 }
 
 /// What both hops of a call have in common. A TCP connection has no id on its caller's node.
@@ -79,15 +124,6 @@ fn is_same_call(first: &ErrorRow, second: &ErrorRow) -> bool {
 fn is_last_attempt(first: &ErrorRow, second: &ErrorRow) -> bool {
     let node = first.endpoint.split_once('/').map(|(node, _)| node);
     node == Some(second.node.as_str())
-}
-
-/// Only the instance's node knows why it sent no response of the instance. If it sent none at all,
-/// the caller's node has given up, and knows why.
-fn join(first: &mut ErrorRow, second: ErrorRow) {
-    if is_last_attempt(first, &second) && second.status != 0 && !second.reason.is_empty() {
-        (first.reason, first.cause) = (second.reason, second.cause);
-    }
-    first.caller = second.caller;
 }
 
 fn row(node: &NodeName, failure: &Failure) -> ErrorRow {
@@ -177,7 +213,8 @@ mod tests {
 
     #[test]
     fn a_call_is_one_row_with_the_reason_of_the_instances_node() {
-        let [first, mut second] = hops("a", 100_000);
+        let [mut first, mut second] = hops("a", 100_000);
+        first.attempts = 2;
         (second.details, second.cause) = ("no".to_owned(), Some(Cause::ConnectionRefused));
         let [row] = &merged(vec![first.clone()], vec![second.clone(), second.clone()])[..] else {
             panic!("not one row");
@@ -188,6 +225,41 @@ mod tests {
         // The instance's node sees only that the caller's has timed out.
         second.status = 0;
         assert_eq!(merged(vec![first], vec![second])[0].reason, "");
+    }
+
+    #[test]
+    fn an_earlier_attempt_at_the_same_node_does_not_explain_the_last_one() {
+        let [mut first, last] = hops("a", 100_000);
+        let [_, mut earlier] = hops("a", 99_990);
+        (earlier.status, earlier.details) = (503, "no".to_owned());
+        (first.attempts, earlier.cause) = (2, Some(Cause::ConnectionRefused));
+        let rows = merged(vec![first], vec![last, earlier]);
+        let shown = rows.iter().map(|it| (it.status, &*it.reason, &*it.cause));
+        assert!(shown.eq([(500, "", "")]), "{rows:?}");
+    }
+
+    #[test]
+    fn a_call_hides_no_more_second_hops_than_it_had_attempts() {
+        // The other callers' nodes have not responded, or have succeeded with a retry.
+        let [first, second] = hops("a", 100_000);
+        assert_eq!(
+            merged(vec![first.clone()], vec![second.clone(); 3]).len(),
+            3
+        );
+
+        let elsewhere = Failure {
+            endpoint: Some("n3/127.0.0.1:80".to_owned()),
+            ..first
+        };
+        assert_eq!(merged(vec![elsewhere], vec![second]).len(), 2);
+    }
+
+    #[test]
+    fn each_call_of_a_burst_with_one_id_gets_its_reason() {
+        let [first, mut second] = hops("a", 100_000);
+        second.details = "no".to_owned();
+        let rows = merged(vec![first; 3], vec![second; 3]);
+        assert!(rows.iter().map(|it| &*it.reason).eq(["no"; 3]), "{rows:?}");
     }
 
     #[test]
@@ -222,9 +294,9 @@ mod tests {
         (second.method, second.details) = ("CONNECT".to_owned(), "denied".to_owned());
         (second.flow.cluster, second.caller) = (None, Some("cart".to_owned()));
         let mut other = second.clone();
-        (other.time_ms, other.caller) = (100_001, Some("batch".to_owned()));
+        (other.time_ms, other.caller) = (99_999, Some("batch".to_owned()));
         let rows = merged(vec![first], vec![other, second]);
         let shown = rows.iter().map(|it| (&*it.node, &*it.caller, &*it.reason));
-        assert!(shown.eq([("n2", "batch", "denied"), ("n1", "cart", "denied")]));
+        assert!(shown.eq([("n1", "cart", "denied"), ("n2", "batch", "denied")]));
     }
 }
