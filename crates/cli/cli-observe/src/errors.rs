@@ -197,7 +197,7 @@ fn summary(request: &ErrorRow) -> String {
 fn reason(request: &ErrorRow) -> String {
     let (kind, address) = match &*request.instance {
         "" => ("upstream", request.endpoint.clone()),
-        name => ("instance", format!("{name} at {}", request.endpoint)),
+        name => ("instance", locate(name, &request.endpoint)),
     };
     match (&*request.cause, &*request.reason, &*request.endpoint) {
         ("", "", "") => "sent by the route or a filter".to_owned(),
@@ -205,6 +205,15 @@ fn reason(request: &ErrorRow) -> String {
         ("", reason, _) => reason.to_owned(),
         (cause, reason, "") => format!("{cause}: {reason}"),
         (cause, reason, _) => format!("{cause}: {reason} ({address})"),
+    }
+}
+
+/// The endpoint of an instance is `NODE/ADDRESS`, and an instance has its node's name by default.
+fn locate(instance: &str, endpoint: &str) -> String {
+    match endpoint.split_once('/') {
+        Some((node, address)) if node == instance => format!("{instance} at {address}"),
+        Some((node, address)) => format!("{instance} on {node} at {address}"),
+        None => format!("{instance} at {endpoint}"),
     }
 }
 
@@ -240,6 +249,12 @@ mod tests {
         assert!(lines[1].ends_with("sent by the upstream 10.0.0.1:80"));
         assert_eq!(lines[2..], ["1m n2 - - UF - TCP to db no"]);
         assert_eq!(json["requests"][0]["request_id"], ID);
+    }
+
+    #[test]
+    fn an_instance_names_its_node_once() {
+        assert_eq!(locate("a1", "a1/127.0.0.1:80"), "a1 at 127.0.0.1:80");
+        assert_eq!(locate("blue", "a1/unix:/s"), "blue on a1 at unix:/s");
     }
 
     #[test]

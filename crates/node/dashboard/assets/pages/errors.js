@@ -53,8 +53,17 @@ function reason({ cause, reason, endpoint }) {
 
 /** @param {ErrorRow} row */
 function upstream({ cluster, endpoint, instance, attempts }) {
-  const target = instance ? `instance ${instance} at ${endpoint}` : endpoint;
+  const target = instance ? locate(instance, endpoint) : endpoint;
   return [filterLink("cluster", cluster), detail(target, attempts > 1 && `, ${attempts} attempts`)];
+}
+
+/**
+ * The endpoint of an instance is `NODE/ADDRESS`, and an instance has its node's name by default.
+ * @param {string} instance @param {string} endpoint
+ */
+function locate(instance, endpoint) {
+  const [node, ...address] = endpoint.split("/");
+  return `instance ${instance}${node === instance ? "" : ` on ${node}`} at ${address.join("/")}`;
 }
 
 /** @param {ErrorRow} row */
