@@ -38,13 +38,8 @@ const REMAINING: &[&str] = &[
     // These errors have their problem and their remedy in one string.
     "model/src/reason.rs from_sentence",
     "proxy-syntax/src/diagnostic.rs new",
-    "import/src/source.rs reject",
-    "plugins/admission.rs diagnostic",
-    "node-config/src/key_policy.rs with_remedy",
     "gateway/keys/error.rs key_error",
     "status/handle.rs refused",
-    "rollouts/instances.rs instance",
-    "doctor/documents.rs check",
     "doctor/facts.rs new",
     "doctor/instances.rs hosts",
     // The leader sends the diagnostics of a refused config as lines of text.

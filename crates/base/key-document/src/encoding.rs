@@ -84,11 +84,12 @@ fn is_lock_holder(value: &[u8]) -> bool {
 ///
 /// # Errors
 /// The problem and its remedy, which never quote the value.
-pub fn check_json(value: &[u8]) -> Result<(), String> {
+pub fn check_json(value: &[u8]) -> Result<(), crate::Error> {
     match serde_json::from_slice(value) {
         Ok(Discarded) => Ok(()),
-        Err(error) => Err(format!(
-            "the value is not JSON ({error}); put text in double quotes"
+        Err(error) => Err(crate::Error::with_remedy(
+            format!("the value is not JSON ({error})"),
+            "put text in double quotes",
         )),
     }
 }

@@ -63,12 +63,15 @@ fn write_object(
 
 fn write_value(out: &mut String, value: &[u8], encoding: Encoding) -> Result<(), Error> {
     let text = str::from_utf8(value).map_err(|_| {
-        Error::new("the value is not UTF-8 text; encode it, or move it to another prefix")
+        Error::with_remedy(
+            "the value is not UTF-8 text",
+            "encode it, or move it to another prefix",
+        )
     })?;
     match encoding {
         Encoding::Text => write_string(out, text),
         Encoding::Json => {
-            check_json(value).map_err(Error::new)?;
+            check_json(value)?;
             out.push_str(text.trim_ascii());
         }
     }

@@ -94,7 +94,10 @@ proptest! {
 fn assert_checked_like_a_tree(text: &[u8]) {
     match serde_json::from_slice::<Value>(text) {
         Ok(_) => assert_eq!(check_json(text), Ok(())),
-        Err(error) => assert!(check_json(text).unwrap_err().contains(&error.to_string())),
+        Err(error) => {
+            let found = check_json(text).unwrap_err();
+            assert!(found.problem().contains(&error.to_string()));
+        }
     }
 }
 

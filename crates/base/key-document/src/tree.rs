@@ -47,9 +47,10 @@ impl<'a> Tree<'a> {
 
     pub(crate) fn children(self) -> Result<Children<'a>, Error> {
         if self.depth == DEPTH_MAX {
-            return Err(Error::new(format!(
-                "keys are nested more than {DEPTH_MAX} levels deep; use a longer prefix"
-            )));
+            return Err(Error::with_remedy(
+                format!("keys are nested more than {DEPTH_MAX} levels deep"),
+                "use a longer prefix",
+            ));
         }
         let offset = self.path.len() + usize::from(self.depth > 0);
         let mut entries = self.entries;
@@ -58,8 +59,9 @@ impl<'a> Tree<'a> {
             && own.key.len() <= offset
         {
             if !own.value.is_empty() {
-                return Err(Error::new(
-                    "expected a value or keys below it, not both; delete one of them",
+                return Err(Error::with_remedy(
+                    "expected a value or keys below it, not both",
+                    "delete one of them",
                 ));
             }
             entries = rest;

@@ -144,9 +144,12 @@ impl<'a> Field<'a> {
                 .peek_text()
                 .is_some_and(|it| it.starts_with('$') || it.contains("{{")) =>
             {
-                self.invalid("this is a template placeholder; render the template first")
+                self.invalid(
+                    "this is a template placeholder",
+                    "render the template first",
+                )
             }
-            None => self.invalid(&format!("this is not {expected}; correct the value")),
+            None => self.invalid(&format!("this is not {expected}"), "correct the value"),
         }
         value
     }
@@ -232,10 +235,10 @@ impl<'a> Field<'a> {
         self.source.report(self.id, impact, consequence);
     }
 
-    /// The input is wrong, so nothing is converted. `text` has the form `problem; remedy`.
-    pub(crate) fn invalid(self, text: &str) {
+    /// The input is wrong, so nothing is converted.
+    pub(crate) fn invalid(self, problem: &str, remedy: &str) {
         self.same();
-        self.source.reject(self.id, text);
+        self.source.reject(self.id, problem, remedy);
     }
 }
 

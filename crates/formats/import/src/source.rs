@@ -185,9 +185,8 @@ impl Source {
         });
     }
 
-    /// Records that the input itself is wrong. `text` has the form `problem; remedy`.
-    pub(crate) fn reject(&self, id: usize, text: &str) {
-        let (message, remedy) = text.split_once("; ").unwrap_or((text, ""));
+    /// Records that the input itself is wrong.
+    pub(crate) fn reject(&self, id: usize, problem: &str, remedy: &str) {
         let location = Some(self.slots[id].location.clone());
         let mut errors = self.errors.borrow_mut();
         let is_new = errors.last().is_none_or(|last| last.location != location);
@@ -195,7 +194,7 @@ impl Source {
             let error = Diagnostic {
                 resource: String::new(),
                 path: self.path(id),
-                message: message.to_owned(),
+                message: problem.to_owned(),
                 remedy: remedy.to_owned(),
                 location,
             };
@@ -249,7 +248,7 @@ mod tests {
     fn a_full_list_of_errors_says_so() {
         let source = Source::parse(&[("in", "[a, b, c, d]")]).unwrap();
         for id in 0..source.slots.len() {
-            source.reject(id, &"x".repeat(ERROR_BYTES_MAX / 2));
+            source.reject(id, &"x".repeat(ERROR_BYTES_MAX / 2), "");
         }
         let errors = source.finish().map(drop).unwrap_err();
         assert_eq!(errors.len(), 3);

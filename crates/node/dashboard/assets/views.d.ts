@@ -559,6 +559,7 @@ export interface SettingsRow {
   restart_failure: string | null;
   passed_traffic_check: boolean | null;
   late_exit: string | null;
+  late_exit_cause: string | null;
   release: string | null;
   is_restarting: boolean;
   was_killed: boolean;

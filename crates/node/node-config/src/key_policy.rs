@@ -15,6 +15,8 @@ use store_server::{KeyRules, ValueCheck};
 const LISTED_MAX: usize = 20;
 /// A longer key is truncated in a warning.
 const KEY_BYTES_MAX: usize = 256;
+/// Under `format: json`, the usual mistake is a string without quotes.
+const QUOTE_REMEDY: &str = "put text in double quotes, or pass `--values json` to `skein kv apply`";
 
 /// The warnings about the policies that a change adds, edits or removes. They quote keys and
 /// values, so only root may see them. It blocks, but starts no check after `deadline`.
@@ -80,7 +82,7 @@ pub(crate) fn rules(stored: &[u8]) -> KeyRules {
             .as_ref()
             .is_some_and(initial_policy::has_same_rules),
         max_size: spec.max_size.map(|it| it.0),
-        check: check_of(spec).map(|check| with_remedy(spec, check)),
+        check: check_of(spec),
     }
 }
 
@@ -98,28 +100,19 @@ fn spec_of(resource: &Resource) -> Option<&KeyPolicySpec> {
 }
 
 fn check_of(spec: &KeyPolicySpec) -> Option<ValueCheck> {
-    match spec.checker().transpose()? {
-        Ok(checker) => Some(Arc::new(move |value: &[u8]| checker.check(value))),
-        Err(problem) => Some(refuse_all(problem)),
-    }
-}
-
-/// Under `format: json`, the usual mistake is a string without quotes.
-fn with_remedy(spec: &KeyPolicySpec, check: ValueCheck) -> ValueCheck {
-    if spec.format.is_some_and(|it| it != ValueFormat::Json) {
-        return check;
-    }
-    Arc::new(move |value: &[u8]| {
-        check(value).map_err(|problem| {
-            let has_remedy = problem.contains("; ");
-            if has_remedy || key_document::check_json(value).is_ok() {
-                return problem;
+    let checker = match spec.checker().transpose()? {
+        Ok(checker) => checker,
+        Err(problem) => return Some(refuse_all(problem)),
+    };
+    let is_json = spec.format.is_none_or(|it| it == ValueFormat::Json);
+    Some(Arc::new(move |value: &[u8]| {
+        checker.check(value).map_err(|mut error| {
+            if is_json && error.remedy.is_empty() && key_document::check_json(value).is_err() {
+                QUOTE_REMEDY.clone_into(&mut error.remedy);
             }
-            format!(
-                "{problem}; put text in double quotes, or pass `--values json` to `skein kv apply`"
-            )
+            error.to_string()
         })
-    })
+    }))
 }
 
 fn refuse_all(problem: String) -> ValueCheck {

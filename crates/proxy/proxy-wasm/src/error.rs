@@ -1,24 +1,48 @@
 //! Why a module does not load, and why a callback fails.
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
 
 use wasmi::TrapCode;
 
 /// The most characters in a [`LoadError`], which may quote names and messages from the module.
 const MESSAGE_CHARS_MAX: usize = 600;
 
-/// Why a module cannot run. The message is one line.
+/// Why a module cannot run. It is displayed on one line, as `problem; remedy`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct LoadError(String);
+pub struct LoadError {
+    /// What is wrong.
+    pub problem: String,
+    /// What to do about it, or the plugin's own advice from its log. It may be empty.
+    pub remedy: String,
+}
 
 impl LoadError {
-    pub(crate) fn new(message: impl Display) -> Self {
-        let message = message.to_string();
-        let words = message.split(|c: char| c.is_whitespace() || c.is_control());
-        let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
-        Self(words.join(" ").chars().take(MESSAGE_CHARS_MAX).collect())
+    pub(crate) fn new(problem: impl Display) -> Self {
+        Self::with_remedy(problem, "")
     }
+
+    pub(crate) fn with_remedy(problem: impl Display, remedy: &str) -> Self {
+        let problem = one_line(&problem.to_string(), MESSAGE_CHARS_MAX);
+        let used = problem.chars().count() + "; ".len();
+        let remedy = one_line(remedy, MESSAGE_CHARS_MAX.saturating_sub(used));
+        Self { problem, remedy }
+    }
+}
+
+impl Display for LoadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.problem)?;
+        if !self.remedy.is_empty() {
+            write!(f, "; {}", self.remedy)?;
+        }
+        Ok(())
+    }
+}
+
+fn one_line(text: &str, chars_max: usize) -> String {
+    let words = text.split(|c: char| c.is_whitespace() || c.is_control());
+    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+    words.join(" ").chars().take(chars_max).collect()
 }
 
 /// Why a callback did not complete.
@@ -53,11 +77,40 @@ impl Failure {
     }
 }
 
-/// What happened to a callback, to follow its name in a message.
-pub(crate) fn describe(error: &wasmi::Error) -> String {
+/// What happened to the callback with this name.
+pub(crate) fn describe(name: impl Display, error: &wasmi::Error) -> LoadError {
     match Failure::of(error) {
-        Failure::Trap => format!("trapped: {error}"),
-        Failure::OutOfFuel => "ran out of CPU time; fix the plugin or raise `cpu_limit`".into(),
-        Failure::OutOfMemory => "ran out of memory; fix the plugin or raise `memory`".into(),
+        Failure::Trap => LoadError::new(format_args!("{name} trapped: {error}")),
+        Failure::OutOfFuel => LoadError::with_remedy(
+            format_args!("{name} ran out of CPU time"),
+            "fix the plugin or raise `cpu_limit`",
+        ),
+        Failure::OutOfMemory => LoadError::with_remedy(
+            format_args!("{name} ran out of memory"),
+            "fix the plugin or raise `memory`",
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quoted_semicolon_does_not_start_the_remedy() {
+        let error = LoadError::new("the module imports `a; b`");
+        assert_eq!(error.remedy, "");
+        let error = LoadError::with_remedy("it\nfails", "it logged: a; b");
+        assert_eq!(error.problem, "it fails");
+        assert_eq!(error.to_string(), "it fails; it logged: a; b");
+    }
+
+    #[test]
+    fn the_limit_covers_both_parts() {
+        let long = "é".repeat(2 * MESSAGE_CHARS_MAX);
+        for problem in ["short", &long] {
+            let text = LoadError::with_remedy(problem, &long).to_string();
+            assert_eq!(text.chars().count(), MESSAGE_CHARS_MAX);
+        }
     }
 }

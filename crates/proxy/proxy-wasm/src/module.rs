@@ -41,20 +41,23 @@ impl Module {
     pub(crate) fn compile(bytes: &[u8]) -> Result<Self, LoadError> {
         let exposed = expose::expose_state(bytes)?;
         let code = wasmi::Module::new(&engine(), exposed).map_err(|error| {
-            LoadError::new(format_args!(
-                "the module is not valid WebAssembly: {error}; build it again for wasm32"
-            ))
+            LoadError::with_remedy(
+                format_args!("the module is not valid WebAssembly: {error}"),
+                "build it again for wasm32",
+            )
         })?;
         if code.imports().len() > IMPORTS_MAX {
-            return Err(LoadError::new(format_args!(
-                "the module has more than {IMPORTS_MAX} imports; build it with a proxy-wasm SDK"
-            )));
+            return Err(LoadError::with_remedy(
+                format_args!("the module has more than {IMPORTS_MAX} imports"),
+                "build it with a proxy-wasm SDK",
+            ));
         }
         let abi_version = abi_version(&code)?;
         let memory = code.get_export("memory");
         let Some(memory) = memory.as_ref().and_then(|export| export.memory()) else {
-            return Err(LoadError::new(
-                "the module does not export `memory`; build it with a proxy-wasm SDK",
+            return Err(LoadError::with_remedy(
+                "the module does not export `memory`",
+                "build it with a proxy-wasm SDK",
             ));
         };
         let info = ModuleInfo {
@@ -99,13 +102,17 @@ fn abi_version(code: &wasmi::Module) -> Result<&'static str, LoadError> {
     let mut names = code.exports().map(|export| export.name());
     Err(
         match names.find_map(|name| name.strip_prefix("proxy_abi_version_")) {
-            Some(version) => LoadError::new(format_args!(
-                "the module uses proxy-wasm ABI {}; build it with an SDK for ABI 0.2.1 or 0.2.0",
-                version.replace('_', ".")
-            )),
-            None => LoadError::new(
+            Some(version) => LoadError::with_remedy(
+                format_args!(
+                    "the module uses proxy-wasm ABI {}",
+                    version.replace('_', ".")
+                ),
+                "build it with an SDK for ABI 0.2.1 or 0.2.0",
+            ),
+            None => LoadError::with_remedy(
                 "the module is not a proxy-wasm plugin: it does not export \
-             `proxy_abi_version_0_2_1`; build it with a proxy-wasm SDK",
+                 `proxy_abi_version_0_2_1`",
+                "build it with a proxy-wasm SDK",
             ),
         },
     )

@@ -120,7 +120,11 @@ impl Vm {
         ] {
             if vm.call_at_start(callback, ROOT_CONTEXT, config.len() as u32)? == 0 {
                 let problem = format_args!("the plugin rejected its `{field}`");
-                return Err(vm.start_error(problem, "; see its documentation"));
+                let error = match vm.logged_problem() {
+                    Some(logged) => LoadError::with_remedy(problem, &logged),
+                    None => LoadError::with_remedy(problem, "see its documentation"),
+                };
+                return Err(error);
             }
         }
         vm.state().calls.commit();
@@ -238,7 +242,7 @@ impl Vm {
         error: &wasmi::Error,
     ) -> Result<Stage, wasmi::Error> {
         let name = failed.callback.name();
-        self.log_error(format_args!("{name} {}", describe(error)));
+        self.log_error(describe(name, error));
         let state = self.store.data_mut();
         state.plugin.metrics.count_failure(Failure::of(error));
         state.timer = failed.timer_before;
@@ -300,18 +304,19 @@ impl Vm {
                 Ok(0)
             }
             Err(error) => {
-                let problem = format!("`{}` {}", callback.name(), describe(&error));
-                Err(self.start_error(problem, ""))
+                let error = describe(format_args!("`{}`", callback.name()), &error);
+                Err(match self.logged_problem() {
+                    Some(logged) => LoadError::with_remedy(error, &logged),
+                    None => error,
+                })
             }
         }
     }
 
-    /// Quotes the plugin's last error message, or else ends with `remedy`.
-    fn start_error(&mut self, problem: impl Display, remedy: &str) -> LoadError {
-        LoadError::new(match self.state().log.last_problem.take() {
-            Some(message) => format!("{problem}; it logged: {message}"),
-            None => format!("{problem}{remedy}"),
-        })
+    /// Quotes the plugin's last error message, which takes the place of a remedy.
+    fn logged_problem(&mut self) -> Option<String> {
+        let message = self.state().log.last_problem.take()?;
+        Some(format!("it logged: {message}"))
     }
 }
 

@@ -10,6 +10,7 @@ use service_local::protocol::{
     Evidence, History, Proof, RestartOrder, SettingsPhase, SettingsState,
 };
 
+use self::fallback::LateExit;
 use self::stage::{Failures, Health, Next, Probation, Remedy, Stage, Trial};
 use crate::offer::{Loaded, Offer, Subject, Taken};
 
@@ -67,7 +68,7 @@ pub struct Machine {
     is_previous_lost: bool,
     /// The node's reason to give up the release, until the next poll.
     rejection: Option<String>,
-    late_exit: Option<String>,
+    late_exit: Option<LateExit>,
 }
 
 impl Machine {
@@ -207,7 +208,8 @@ impl Machine {
             was_killed: self.was_killed,
             restarts: (!self.subject.is_container).then_some(self.restarts),
             restart_failure: self.describe_restart_failure(),
-            late_exit: self.late_exit.clone(),
+            late_exit: self.late_exit.as_ref().map(LateExit::sentence),
+            late_exit_cause: self.late_exit.as_ref().map(|it| it.cause.clone()),
             undelivered: self.offer.undelivered.clone(),
             ..SettingsState::default()
         }

@@ -246,6 +246,7 @@ impl Member {
             &mut state.offered,
             &mut state.restart_failure,
             &mut state.late_exit,
+            &mut state.late_exit_cause,
             &mut state.release,
         ];
         for text in texts.into_iter().flatten().chain(&mut state.undelivered) {

@@ -59,8 +59,10 @@ pub(super) fn percent(fraction: Field<'_>) -> f64 {
         Some("TEN_THOUSAND" | "1") => 100.0,
         Some("MILLION" | "2") => 10_000.0,
         Some(_) => {
-            let error = "unknown denominator; use HUNDRED, TEN_THOUSAND or MILLION";
-            denominator.unwrap_or(fraction).invalid(error);
+            let remedy = "use HUNDRED, TEN_THOUSAND or MILLION";
+            denominator
+                .unwrap_or(fraction)
+                .invalid("unknown denominator", remedy);
             1.0
         }
     };

@@ -161,7 +161,7 @@ fn parameters(parameters: Field<'_>) -> Option<&'static str> {
         "TLSV1_3" => return Some("TLSv1_3"),
         "TLSV1_2" | "TLS_AUTO" => {}
         "TLSV1_0" | "TLSV1_1" => minimum.dropped(Behavior, "peers without TLS 1.2 cannot connect"),
-        _ => minimum.invalid("unknown TLS version; write TLSv1_2 or TLSv1_3"),
+        _ => minimum.invalid("unknown TLS version", "write TLSv1_2 or TLSv1_3"),
     }
     None
 }

@@ -162,7 +162,7 @@ fn path_change(parent: Field<'_>) -> Map {
         Some("ReplaceFullPath") => ("path", "replace_full_path"),
         Some("ReplacePrefixMatch") => ("path_prefix", "replace_prefix_match"),
         _ => {
-            path.invalid("unknown type; use ReplaceFullPath or ReplacePrefixMatch");
+            path.invalid("unknown type", "use ReplaceFullPath or ReplacePrefixMatch");
             return Map::new();
         }
     };

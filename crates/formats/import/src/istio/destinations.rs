@@ -131,7 +131,7 @@ impl<'a> Destinations<'a> {
         if is_complete && split.targets.iter().all(|target| target.weight == 0) {
             routes
                 .first()?
-                .invalid("no destination has a weight; give one a weight above 0");
+                .invalid("no destination has a weight", "give one a weight above 0");
         }
         is_complete.then_some(split)
     }

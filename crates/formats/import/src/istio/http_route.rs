@@ -116,8 +116,10 @@ impl<'a> Rule<'a, '_> {
     ) -> bool {
         let targets = self.field.list("route");
         if targets.is_empty() {
-            self.field
-                .invalid("the rule has no action; add `route`, `redirect` or `directResponse`");
+            self.field.invalid(
+                "the rule has no action",
+                "add `route`, `redirect` or `directResponse`",
+            );
         }
         for field in targets.iter().filter_map(|target| target.get("headers")) {
             match targets.len() {

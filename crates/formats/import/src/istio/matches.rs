@@ -44,7 +44,10 @@ pub(super) enum Text<'a> {
 impl<'a> Text<'a> {
     pub(super) fn read(field: Field<'a>) -> Self {
         for unknown in unknown_fields(field, &["exact", "prefix", "regex"]) {
-            unknown.invalid("this is not a string match; write `exact`, `prefix` or `regex`");
+            unknown.invalid(
+                "this is not a string match",
+                "write `exact`, `prefix` or `regex`",
+            );
         }
         let value = |name| field.get(name).and_then(Field::text);
         match (value("exact"), value("prefix"), value("regex")) {

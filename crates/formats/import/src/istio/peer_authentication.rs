@@ -49,7 +49,7 @@ pub(super) fn check(object: &Object<'_>, builder: &Builder<'_>) {
                 Behavior,
                 "a Service accepts only mutual TLS; give callers outside the mesh a Listener",
             ),
-            Some(_) => level.invalid("unknown mode; use STRICT, PERMISSIVE, DISABLE or UNSET"),
+            Some(_) => level.invalid("unknown mode", "use STRICT, PERMISSIVE, DISABLE or UNSET"),
         }
     }
 }

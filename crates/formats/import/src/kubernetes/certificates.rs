@@ -87,7 +87,7 @@ impl Credential<'_> {
                 let decoded = STANDARD.decode(digits).ok();
                 let text = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
                 if text.is_none() {
-                    field.invalid("this is not PEM text in base64; correct the value");
+                    field.invalid("this is not PEM text in base64", "correct the value");
                 }
                 text?
             }

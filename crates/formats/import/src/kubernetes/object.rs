@@ -94,7 +94,10 @@ fn collect<'a>(field: Field<'a>, namespace: &str, found: &mut Vec<Object<'a>>) {
         return;
     }
     let Some(kind) = text(field, "kind") else {
-        return field.invalid("this is not a Kubernetes object; pass manifests with a `kind`");
+        return field.invalid(
+            "this is not a Kubernetes object",
+            "pass manifests with a `kind`",
+        );
     };
     let Some(version) = required(field, "apiVersion", text(field, "api_version")) else {
         return;

@@ -49,7 +49,7 @@ pub(crate) fn port(field: Field<'_>, path: &str) -> Option<u16> {
     let field = field.at(path)?;
     let port = u16::try_from(field.number()?).ok();
     if port.is_none() {
-        field.invalid("this is not a port; use 1 to 65535");
+        field.invalid("this is not a port", "use 1 to 65535");
     }
     port.filter(|port| *port > 0)
 }
@@ -69,7 +69,7 @@ pub(crate) fn selects(selector: &Labels, labels: &Labels) -> bool {
 /// Passes `value` on, and rejects the input if the required field `name` did not yield one.
 pub(crate) fn required<T>(field: Field<'_>, name: &str, value: Option<T>) -> Option<T> {
     if value.is_none() {
-        field.invalid(&format!("`{name}` is missing; add it"));
+        field.invalid(&format!("`{name}` is missing"), "add it");
     }
     value
 }
@@ -85,7 +85,7 @@ pub(crate) fn compact(value: Value) -> Map {
 /// The entries of a map other than the `known` ones, which are named in `snake_case`.
 pub(crate) fn unknown_fields<'a>(parent: Field<'a>, known: &[&str]) -> Vec<Field<'a>> {
     if !parent.is_map() {
-        parent.invalid("this is not a map; correct the value");
+        parent.invalid("this is not a map", "correct the value");
     }
     let known: Vec<_> = known
         .iter()

@@ -3,23 +3,27 @@
 
 use std::collections::BTreeMap;
 
+use model::reason::split_document_error;
+
 use super::check::Check;
 use super::facts::{Facts, NodeRole};
 use crate::problem::Code;
 use crate::view::Outcome;
 
 pub(super) fn check(facts: &Facts) -> Check {
-    let mut errors = BTreeMap::<_, (&str, Vec<String>)>::new();
+    let mut errors = BTreeMap::<_, (_, Vec<String>)>::new();
     for (node, symptoms) in facts.symptoms().filter(|it| it.0.role != NodeRole::Agent) {
         for document in &symptoms.unreadable_documents {
-            let first = (document.error.as_str(), Vec::new());
+            let first = (document, Vec::new());
             let (_, nodes) = errors.entry(&document.prefix).or_insert(first);
             nodes.push(node.name.clone());
         }
     }
     let mut check = Check::new("documents");
-    for (prefix, (error, nodes)) in errors {
-        let (cause, remedy) = (error.rsplit_once("; ")).unwrap_or((error, "correct the key"));
+    for (prefix, (document, nodes)) in errors {
+        let parts = document.error_parts.clone();
+        let error = parts.unwrap_or_else(|| split_document_error(&document.error));
+        let (cause, remedy) = (&error.cause, error.remedy_or("correct the key"));
         let message = format!("programs cannot read `{prefix}` as a document: {cause}");
         // The subject is a label of a metric, so only the message names keys.
         let found = check.add(
@@ -36,6 +40,8 @@ pub(super) fn check(facts: &Facts) -> Check {
 
 #[cfg(test)]
 mod tests {
+    use model::reason::Explanation;
+
     use crate::doctor::examine;
     use crate::doctor::tests::healthy;
     use crate::report::UnreadableDocument;
@@ -46,6 +52,7 @@ mod tests {
         let document = UnreadableDocument {
             prefix: "shop/".to_owned(),
             error: "`shop/logo`: the value is not text; encode it".to_owned(),
+            error_parts: None,
         };
         for node in &mut facts.nodes[..2] {
             node.symptoms.get_or_insert_default().unreadable_documents = vec![document.clone()];
@@ -59,5 +66,20 @@ mod tests {
         assert_eq!(problem.nodes, ["n1", "n2"]);
         assert!(problem.message.contains("`shop/logo`"));
         assert_eq!(problem.remedy, "encode it");
+    }
+
+    #[test]
+    fn a_semicolon_in_a_key_does_not_start_the_remedy() {
+        let mut facts = healthy();
+        let error = Explanation::new("`shop/a; b`: it is odd", "");
+        let symptoms = facts.nodes[0].symptoms.get_or_insert_default();
+        symptoms.unreadable_documents = vec![UnreadableDocument {
+            prefix: "shop/".to_owned(),
+            error: error.to_string(),
+            error_parts: Some(error),
+        }];
+        let problem = &examine(&facts).problems[0];
+        assert!(problem.message.ends_with("`shop/a; b`: it is odd"));
+        assert_eq!(problem.remedy, "correct the key");
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use model::reason::Explanation;
 use serde::{Deserialize, Serialize};
 
 use super::counters::{Counters, Flow, FlowKey, SERVICE_PORT};
@@ -62,6 +63,8 @@ pub struct UnreadableDocument {
     pub prefix: String,
     /// The error of their reads. It names the key, and quotes no value.
     pub error: String,
+    /// The parts of that sentence. Version 0.6 does not send them.
+    pub error_parts: Option<Explanation>,
 }
 
 /// A user, or else an address, that has taken too much of one resource of a server.

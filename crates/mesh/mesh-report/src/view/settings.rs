@@ -136,6 +136,8 @@ pub struct InstanceSettings {
     pub passed_traffic_check: Option<bool>,
     /// Set for 10 minutes if it has exited after a finished change, which it has kept.
     pub late_exit: Option<String>,
+    /// The same without its remedy; `None` from a node or a holder of 0.6.
+    pub late_exit_cause: Option<String>,
     /// Its working directory, with links resolved; `None` for a container or a holder of 0.4.
     pub release: Option<String>,
     /// Set from when it takes a request or a permit until it has been healthy for

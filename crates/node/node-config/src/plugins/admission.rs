@@ -10,11 +10,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::MODULE_PREFIX;
+use model::reason::Explanation;
 use proxy_config::filter::wasm::Wasm;
 use proxy_config::filter::{FilterId, FilterKind};
 use proxy_config::resource::Spec;
 use proxy_config::{ConfigSet, Kind, MODULE_BYTES_MAX, ModuleId, Resource, ResourceId, Validated};
 use proxy_syntax::Diagnostic;
+use proxy_wasm::LoadError;
 use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp};
 
 use crate::plugins::chunks;
@@ -39,15 +41,19 @@ pub(crate) fn check_chunk_writes(image: &Image, ops: &[Op], config: &ConfigSet) 
 }
 
 fn put_error(image: &Image, put: &PutOp, config: &ConfigSet) -> Option<Diagnostic> {
-    let reject = |text: &str| Some(diagnostic(String::from_utf8_lossy(&put.key), "", text));
+    let reject = |problem: &str, remedy: &str| {
+        let key = String::from_utf8_lossy(&put.key);
+        Some(diagnostic(key, "", Explanation::new(problem, remedy)))
+    };
     let Some(module) = ModuleId::of_chunk(&put.key) else {
-        return reject(&format!(
-            "not the key of a chunk; write {MODULE_PREFIX}NAMESPACE/SHA256/INDEX with an index of \
-             four digits, or use `skein plugin add`"
-        ));
+        let remedy = format!(
+            "write {MODULE_PREFIX}NAMESPACE/SHA256/INDEX with an index of four digits, or use \
+             `skein plugin add`"
+        );
+        return reject("not the key of a chunk", &remedy);
     };
     if put.lease != 0 {
-        return reject("a chunk cannot have a lease; write it without one");
+        return reject("a chunk cannot have a lease", "write it without one");
     }
     if put.ignore_value
         || image
@@ -59,10 +65,11 @@ fn put_error(image: &Image, put: &PutOp, config: &ConfigSet) -> Option<Diagnosti
     let range = KeyRange::prefix(module.prefix());
     let others = image.live(&range).filter(|kv| kv.key() != put.key);
     if others.map(|kv| kv.value().len()).sum::<usize>() + put.value.len() > MODULE_BYTES_MAX {
-        return reject(&format!(
-            "the module would be larger than {} MiB; build a smaller one",
+        let problem = format!(
+            "the module would be larger than {} MiB",
             MODULE_BYTES_MAX >> 20
-        ));
+        );
+        return reject(&problem, "build a smaller one");
     }
     in_use_error(image, config, |used| *used == module)
 }
@@ -86,9 +93,11 @@ fn in_use_error(
         |module: ModuleId| is_changed(&module) && chunks::read(image, &module).is_ok();
     let mut plugins = config.of_kind(Kind::Plugin);
     let plugin = plugins.find(|plugin| plugin.module().is_some_and(is_broken_by_write))?;
-    let text = "the write would change or delete chunks of this plugin's module; remove the plugin \
-                first, or add a new version with `skein plugin add`";
-    Some(diagnostic(plugin.id(), "", text))
+    let error = Explanation::new(
+        "the write would change or delete chunks of this plugin's module",
+        "remove the plugin first, or add a new version with `skein plugin add`",
+    );
+    Some(diagnostic(plugin.id(), "", error))
 }
 
 /// Whether [`check_config`] may load a module for `command`. This parses nothing, and a wrong guess
@@ -166,13 +175,17 @@ fn module_of(settings: &Wasm, config: &ConfigSet) -> Option<ModuleId> {
 
 impl Checks<'_> {
     fn run(&self, image: &Image, id: &ModuleId) -> Vec<Diagnostic> {
-        let module = chunks::read(image, id)
-            .map_err(|error| format!("{error}; upload it with `skein plugin add NAME FILE`"));
+        let module = chunks::read(image, id).map_err(|error| {
+            Explanation::new(
+                error.to_string(),
+                "upload it with `skein plugin add NAME FILE`",
+            )
+        });
         let plugins = self.plugins.iter();
         let errors: Vec<_> = plugins
             .filter_map(|plugin| match &module {
                 Ok(module) => plugin_error(plugin, module),
-                Err(text) => Some(diagnostic(plugin.id(), "sha256", text)),
+                Err(error) => Some(diagnostic(plugin.id(), "sha256", error.clone())),
             })
             .collect();
         if !errors.is_empty() || self.filters.is_empty() {
@@ -181,11 +194,11 @@ impl Checks<'_> {
         let settings = self.filters.iter().map(|filter| &*filter.settings);
         let results = module.map(|module| proxy_wasm::check_configs(&module, settings));
         let error_of = |(index, filter): (usize, &NewFilter)| {
-            let text = match &results {
-                Ok(results) => results[index].as_ref().err()?.to_string(),
-                Err(text) => text.clone(),
+            let error = match &results {
+                Ok(results) => explain(results[index].clone().err()?),
+                Err(error) => error.clone(),
             };
-            Some(filter_diagnostic(&filter.id, &text))
+            Some(filter_diagnostic(&filter.id, error))
         };
         let filters = self.filters.iter().enumerate();
         filters.filter_map(error_of).collect()
@@ -195,28 +208,33 @@ impl Checks<'_> {
 fn plugin_error(plugin: &Resource, module: &[u8]) -> Option<Diagnostic> {
     let size = module.len();
     if matches!(&plugin.spec, Spec::Plugin(spec) if spec.size.0 != size as u64) {
-        let text = format!("the module has {size} bytes; write {size}B");
-        return Some(diagnostic(plugin.id(), "size", &text));
+        let error = Explanation::new(
+            format!("the module has {size} bytes"),
+            format!("write {size}B"),
+        );
+        return Some(diagnostic(plugin.id(), "size", error));
     }
     let error = proxy_wasm::check_module(module).err()?;
-    Some(diagnostic(plugin.id(), "", &error.to_string()))
+    Some(diagnostic(plugin.id(), "", explain(error)))
 }
 
-fn filter_diagnostic(filter: &FilterId, text: &str) -> Diagnostic {
+fn explain(error: LoadError) -> Explanation {
+    Explanation::new(error.problem, error.remedy)
+}
+
+fn filter_diagnostic(filter: &FilterId, mut error: Explanation) -> Diagnostic {
     let route = filter.route.as_ref().map(|key| format!("routes[{key}]."));
     let path = format!("{}filters", route.unwrap_or_default());
-    let text = format!("filter `{}`: {text}", filter.name);
-    diagnostic(&filter.resource, &path, &text)
+    error.cause = format!("filter `{}`: {}", filter.name, error.cause);
+    diagnostic(&filter.resource, &path, error)
 }
 
-/// `text` has the form `problem; remedy`.
-fn diagnostic(resource: impl ToString, path: &str, text: &str) -> Diagnostic {
-    let (message, remedy) = text.rsplit_once("; ").unwrap_or((text, ""));
+fn diagnostic(resource: impl ToString, path: &str, error: Explanation) -> Diagnostic {
     Diagnostic {
         resource: resource.to_string(),
         path: path.to_owned(),
-        message: message.to_owned(),
-        remedy: remedy.to_owned(),
+        message: error.cause,
+        remedy: error.remedy,
         location: None,
     }
 }

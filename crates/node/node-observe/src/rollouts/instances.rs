@@ -1,6 +1,7 @@
 //! Turns a node's report into the instances that a change of Settings is judged by.
 
 use mesh_report::report::{InstanceSettings, Report, SettingsState};
+use model::reason::split_remedy;
 use rollout::{Change, Ejection, Instance, InstanceState, Series};
 
 /// The node's instances of the Services whose Settings change.
@@ -33,7 +34,8 @@ fn instance(it: &InstanceSettings) -> Option<Instance> {
         _ if it.offered != it.wanted => InstanceState::Behind,
         // The roll-out has its own remedy.
         _ if let Some(report) = &it.late_exit => {
-            InstanceState::Failed(report.split("; ").next().unwrap_or_default().to_owned())
+            let cause = it.late_exit_cause.clone();
+            InstanceState::Failed(cause.unwrap_or_else(|| split_remedy(report).cause))
         }
         SettingsState::Current | SettingsState::Unhealthy => InstanceState::Current,
         SettingsState::Restarting => InstanceState::Trying,
@@ -66,6 +68,20 @@ fn instance(it: &InstanceSettings) -> Option<Instance> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_late_exit_is_reported_without_its_remedy() {
+        // A holder of 0.6 sends only the sentence.
+        for (sent, expected) in [(Some("a; b"), "a; b"), (None, "a")] {
+            let exited = InstanceSettings {
+                late_exit: Some("a; b; undo it".into()),
+                late_exit_cause: sent.map(str::to_owned),
+                ..InstanceSettings::default()
+            };
+            let state = instance(&exited).unwrap().state;
+            assert!(matches!(state, InstanceState::Failed(why) if why == expected));
+        }
+    }
 
     #[test]
     fn undelivered_variables_are_the_reason_to_wait() {

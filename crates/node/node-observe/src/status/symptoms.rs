@@ -67,7 +67,11 @@ impl ReportPart for SymptomsPart {
             let reads = self.failed_reads.lock().clone();
             let unreadable = reads.unreadable(&store.image()).into_iter();
             symptoms.unreadable_documents = unreadable
-                .map(|UnreadablePrefix { prefix, error }| UnreadableDocument { prefix, error })
+                .map(|UnreadablePrefix { prefix, error }| UnreadableDocument {
+                    prefix,
+                    error: error.to_string(),
+                    error_parts: Some(error),
+                })
                 .collect();
         }
         let totals = self.totals(store.as_ref());

@@ -43,6 +43,7 @@ impl ReportPart for LocalSettings {
                 }),
                 passed_traffic_check: member.verdict().map(Result::is_ok),
                 late_exit: own.late_exit,
+                late_exit_cause: own.late_exit_cause,
                 release: own.release,
                 is_restarting: member.is_restarting(),
                 was_killed: own.was_killed,

@@ -20,7 +20,8 @@ fn check(fields: &str, value: impl AsRef<[u8]>) -> Result<(), String> {
     let Spec::KeyPolicy(spec) = parse(&format!("prefix: a/, {fields}")).unwrap().spec else {
         unreachable!("it is a KeyPolicy")
     };
-    spec.checker().unwrap().unwrap().check(value.as_ref())
+    let checked = spec.checker().unwrap().unwrap().check(value.as_ref());
+    checked.map_err(|error| error.to_string())
 }
 
 #[test]

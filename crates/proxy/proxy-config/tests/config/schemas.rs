@@ -20,7 +20,8 @@ fn check(schema: &Value, value: &Value) -> Result<(), String> {
     let Spec::KeyPolicy(spec) = policy.spec else {
         unreachable!("it is a KeyPolicy")
     };
-    spec.checker()?.unwrap().check(value.to_string().as_bytes())
+    let checked = spec.checker()?.unwrap().check(value.to_string().as_bytes());
+    checked.map_err(|error| error.to_string())
 }
 
 /// A string, or one of ten branches.

@@ -26,11 +26,17 @@ struct Section<'a> {
 /// The rewritten module, which has yet to be validated.
 pub(crate) fn expose_state(module: &[u8]) -> Result<Vec<u8>, LoadError> {
     let Some(rest) = module.strip_prefix(HEADER) else {
-        return Err(LoadError::new(
-            "the file is not a WebAssembly module; use the .wasm file that a proxy-wasm SDK builds",
+        return Err(LoadError::with_remedy(
+            "the file is not a WebAssembly module",
+            "use the .wasm file that a proxy-wasm SDK builds",
         ));
     };
-    let damaged = || LoadError::new("the module is truncated or damaged; build or copy it again");
+    let damaged = || {
+        LoadError::with_remedy(
+            "the module is truncated or damaged",
+            "build or copy it again",
+        )
+    };
     let sections = sections(rest).ok_or_else(damaged)?;
     let first_number = |id| {
         let section = sections.iter().find(|section| section.id == id);
@@ -42,9 +48,10 @@ pub(crate) fn expose_state(module: &[u8]) -> Result<Vec<u8>, LoadError> {
     // Modules that import globals are rejected later, so the indices start at 0.
     let globals = first_number(GLOBAL_SECTION)?.unwrap_or(0);
     if globals > GLOBALS_MAX {
-        return Err(LoadError::new(format_args!(
-            "the module has more than {GLOBALS_MAX} globals; use fewer"
-        )));
+        return Err(LoadError::with_remedy(
+            format_args!("the module has more than {GLOBALS_MAX} globals"),
+            "use fewer",
+        ));
     }
     let start = first_number(START_SECTION)?;
 

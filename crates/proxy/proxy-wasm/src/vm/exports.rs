@@ -26,11 +26,13 @@ impl Exports {
     pub(super) fn instantiate(store: &mut Store<State>) -> Result<Self, LoadError> {
         let module = store.data().plugin.module.clone();
         if module.info.memory_bytes > store.data().plugin.settings.memory_bytes as u64 {
-            return Err(LoadError::new(format_args!(
-                "the module starts with {} KiB of memory, which exceeds the limit; raise `memory` \
-                 or build it with less",
-                module.info.memory_bytes >> 10
-            )));
+            return Err(LoadError::with_remedy(
+                format_args!(
+                    "the module starts with {} KiB of memory, which exceeds the limit",
+                    module.info.memory_bytes >> 10
+                ),
+                "raise `memory` or build it with less",
+            ));
         }
         let imports = module.code.imports().map(|import| link(store, &import));
         let imports = imports.collect::<Result<Vec<_>, _>>()?;
@@ -43,9 +45,9 @@ impl Exports {
         let allocator = (ALLOCATORS.iter())
             .find_map(|it| instance.get_typed_func::<u32, u32>(&*store, it).ok());
         let Some(allocator) = allocator else {
-            return Err(LoadError::new(
-                "the module exports neither `proxy_on_memory_allocate` nor `malloc`; build it with \
-                 a proxy-wasm SDK",
+            return Err(LoadError::with_remedy(
+                "the module exports neither `proxy_on_memory_allocate` nor `malloc`",
+                "build it with a proxy-wasm SDK",
             ));
         };
         store.data_mut().memory = Some(memory);
@@ -93,10 +95,12 @@ fn resolve(
 fn link(store: &mut Store<State>, import: &ImportType<'_>) -> Result<Extern, LoadError> {
     let name = format!("{}.{}", import.module(), import.name());
     let unknown = || {
-        LoadError::new(format_args!(
-            "the module imports `{name}`, which is not a function of proxy-wasm or WASI; build it \
-             without that import"
-        ))
+        LoadError::with_remedy(
+            format_args!(
+                "the module imports `{name}`, which is not a function of proxy-wasm or WASI"
+            ),
+            "build it without that import",
+        )
     };
     let imported = import.ty().func().ok_or_else(unknown)?;
     let function = imports::resolve(store, import.module(), import.name(), imported);
@@ -111,10 +115,12 @@ fn mismatch(verb: &str, name: &str, found: &FuncType, expected: &FuncType) -> Lo
     let signature = |function: &FuncType| {
         format!("{:?} -> {:?}", function.params(), function.results()).to_lowercase()
     };
-    LoadError::new(format_args!(
-        "the module {verb} `{name}` with the type {} instead of {}; build it with an SDK for ABI \
-         0.2.1",
-        signature(found),
-        signature(expected)
-    ))
+    LoadError::with_remedy(
+        format_args!(
+            "the module {verb} `{name}` with the type {} instead of {}",
+            signature(found),
+            signature(expected)
+        ),
+        "build it with an SDK for ABI 0.2.1",
+    )
 }

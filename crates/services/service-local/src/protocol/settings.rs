@@ -102,6 +102,8 @@ pub struct SettingsState {
     pub restart_failure: Option<String>,
     /// Reports an exit soon after a finished change, with the command that undoes the change.
     pub late_exit: Option<String>,
+    /// The same without that command. A holder of 0.6 does not send it.
+    pub late_exit_cause: Option<String>,
     /// The command's working directory, with its links resolved.
     pub release: Option<String>,
     /// Some of the variables that it cannot get, because it is a container.

@@ -54,7 +54,7 @@ impl Machine {
                 self.fail(reason);
             }
         } else if is_late {
-            self.late_exit = Some(describe_late_exit(&reason, probation));
+            self.late_exit = Some(LateExit::new(&reason, probation));
         }
         self.late_exit.take_if(|_| self.history.failure.is_some());
         self.proof
@@ -362,15 +362,30 @@ impl Machine {
     }
 }
 
-fn describe_late_exit(reason: &str, probation: Probation) -> String {
-    match probation.is_ordered {
-        true => format!(
-            "{reason} after `skein restart`; if the release is the cause, link the previous one \
-             and run `skein restart`"
-        ),
-        false => format!(
-            "{reason} after a change of its settings; if that is the cause, run `skein config \
-             rollback`"
-        ),
+/// An exit soon after a finished change.
+#[derive(Debug, Clone)]
+pub(super) struct LateExit {
+    pub(super) cause: String,
+    remedy: &'static str,
+}
+
+impl LateExit {
+    fn new(reason: &str, probation: Probation) -> Self {
+        if probation.is_ordered {
+            Self {
+                cause: format!("{reason} after `skein restart`"),
+                remedy: "if the release is the cause, link the previous one and run \
+                         `skein restart`",
+            }
+        } else {
+            Self {
+                cause: format!("{reason} after a change of its settings"),
+                remedy: "if that is the cause, run `skein config rollback`",
+            }
+        }
+    }
+
+    pub(super) fn sentence(&self) -> String {
+        format!("{}; {}", self.cause, self.remedy)
     }
 }

@@ -260,6 +260,9 @@ fn a_finished_version_is_left_at_its_third_exit_and_returns_if_its_fall_back_fai
             assert_eq!(model.run(&LATE_CRASH), SettingsPhase::Current);
             let report = model.machine.state().late_exit.unwrap();
             assert!(report.contains("`skein config rollback`"), "{report}");
+            let cause = model.machine.state().late_exit_cause.unwrap();
+            let remedy = "if that is the cause, run `skein config rollback`";
+            assert_eq!(report, format!("{cause}; {remedy}"));
         }
         model.run(&[Crash, Stopped]);
         assert!(model.env == offer(0).env);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use key_document::Encoding;
 use lifecycle::block_in_place;
+use model::reason::Explanation;
 use parking_lot::Mutex;
 use store_mvcc::{Image, KeyRange, printable};
 use tokio::time::Instant;
@@ -30,7 +31,7 @@ pub struct UnreadablePrefix {
     /// The prefix, escaped and truncated.
     pub prefix: String,
     /// The key, the cause and the remedy.
-    pub error: String,
+    pub error: Explanation,
 }
 
 #[derive(Clone)]
@@ -76,7 +77,7 @@ impl FailedReads {
         let listed = recent.filter_map(|failure| {
             Some(UnreadablePrefix {
                 prefix: printable(&failure.prefix),
-                error: block_in_place(|| failure.current_defect(image))?.to_string(),
+                error: block_in_place(|| failure.current_defect(image))?.explanation(),
             })
         });
         listed.collect()

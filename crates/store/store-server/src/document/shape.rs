@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use key_document::{DEPTH_MAX, Encoding};
+use model::reason::Explanation;
 use store_mvcc::{Image, KeyPolicy, KeyRange, SharedKeyValue, printable};
 
 use crate::limits::KEY_DOCUMENT_BYTES_MAX;
@@ -18,17 +19,28 @@ pub(crate) struct Document {
 
 /// Why keys do not form a document. The message ends with a remedy, and quotes no value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.explanation())]
 pub(crate) enum Defect {
-    #[error(
-        "the prefix holds over {} MiB; delete keys, or read a longer prefix",
-        KEY_DOCUMENT_BYTES_MAX >> 20
-    )]
     TooLarge,
-    #[error("`{}`: {cause}", printable(key))]
     Key {
         key: Bytes,
         cause: key_document::Error,
     },
+}
+
+impl Defect {
+    pub(crate) fn explanation(&self) -> Explanation {
+        match self {
+            Self::TooLarge => Explanation::new(
+                format!("the prefix holds over {} MiB", KEY_DOCUMENT_BYTES_MAX >> 20),
+                "delete keys, or read a longer prefix",
+            ),
+            Self::Key { key, cause } => Explanation::new(
+                format!("`{}`: {}", printable(key), cause.problem()),
+                cause.remedy().unwrap_or_default(),
+            ),
+        }
+    }
 }
 
 /// What a key counts towards the limit of a document.

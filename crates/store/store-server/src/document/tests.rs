@@ -182,7 +182,9 @@ async fn a_document_is_listed_while_programs_fail_to_read_it() {
         assert_eq!(failures.unreadable(&broken), []);
         read(false);
     }
-    assert!(failures.unreadable(&broken)[0].error.contains("`shop/db`"));
+    let error = &failures.unreadable(&broken)[0].error;
+    assert!(error.cause.contains("`shop/db`"));
+    assert_eq!(error.remedy, "delete one of them");
     tokio::time::advance(Duration::from_mins(6)).await;
     assert_eq!(failures.unreadable(&broken), []);
 

@@ -38,9 +38,10 @@ pub(super) fn check(cluster: Field<'_>) -> Result<(), Lost> {
                                fail; list the endpoints";
             return Err(lost(kind, Routing, consequence));
         }
-        Some(_) => {
-            kind.invalid("unknown cluster type; write STATIC, STRICT_DNS, LOGICAL_DNS or EDS")
-        }
+        Some(_) => kind.invalid(
+            "unknown cluster type",
+            "write STATIC, STRICT_DNS, LOGICAL_DNS or EDS",
+        ),
     }
     Ok(())
 }
@@ -94,7 +95,10 @@ pub(super) fn dns_family(cluster: Field<'_>) -> Option<&'static str> {
         Some("V4_PREFERRED") => "v4_preferred",
         Some("ALL") => return None,
         Some(_) => {
-            field?.invalid("unknown family; write AUTO, V4_ONLY, V6_ONLY, V4_PREFERRED or ALL");
+            field?.invalid(
+                "unknown family",
+                "write AUTO, V4_ONLY, V6_ONLY, V4_PREFERRED or ALL",
+            );
             return None;
         }
     };

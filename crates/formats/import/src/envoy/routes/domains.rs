@@ -34,7 +34,7 @@ impl Domains {
     pub(super) fn of(&mut self, host: Field<'_>) -> Vec<String> {
         let fields = host.list("domains");
         if fields.is_empty() {
-            host.invalid("the virtual host has no domain; add `domains: [\"*\"]`");
+            host.invalid("the virtual host has no domain", "add `domains: [\"*\"]`");
         }
         let written: Vec<_> = fields.iter().filter_map(|it| it.text()).collect();
         let domains = fields.iter().filter_map(|it| self.convert(*it, &written));

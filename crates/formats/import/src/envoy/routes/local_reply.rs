@@ -34,7 +34,7 @@ pub(super) fn redirect(action: Field<'_>, matched: &Matched, path: &Path) -> Res
         let by_name = REDIRECT_CODES.iter().find(|(known, _)| *known == name);
         match by_name.or_else(|| REDIRECT_CODES.get(name.parse::<usize>().ok()?)) {
             Some((_, code)) => redirect["code"] = json!(code),
-            None => action.invalid("unknown `response_code`; use a name such as FOUND"),
+            None => action.invalid("unknown `response_code`", "use a name such as FOUND"),
         }
     }
     redirect["strip_query"] = json!(is_on(action, "strip_query"));

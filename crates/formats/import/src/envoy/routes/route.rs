@@ -133,7 +133,7 @@ fn convert<'a>(
     cx: &mut Context<'a, '_>,
 ) -> Converted<'a> {
     let Some(matcher) = field.get("match") else {
-        field.invalid("the route has no match; add `match: { prefix: / }`");
+        field.invalid("the route has no match", "add `match: { prefix: / }`");
         return Converted {
             routes: Vec::new(),
             fraction: None,

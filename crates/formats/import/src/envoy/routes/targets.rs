@@ -144,7 +144,7 @@ fn weighted<'a>(split: Field<'a>, cx: &mut Context<'a, '_>) -> Result<Value, Los
             return Err(Lost);
         }
         let Some(name) = entry.get("name") else {
-            entry.invalid("the weighted cluster has no name; add `name`");
+            entry.invalid("the weighted cluster has no name", "add `name`");
             return Err(Lost);
         };
         targets.push(Target {

@@ -99,7 +99,7 @@ impl<'a> Policy<'a> {
                 Effect::Deny
             }
             Some(_) => {
-                origin.invalid("unknown action; use ALLOW, DENY, AUDIT or CUSTOM");
+                origin.invalid("unknown action", "use ALLOW, DENY, AUDIT or CUSTOM");
                 return None;
             }
         };

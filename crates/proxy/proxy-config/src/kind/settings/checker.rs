@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use model::reason::Explanation;
 use serde_json::Value as Json;
 
 use super::budget::Budget;
@@ -12,8 +13,6 @@ use super::stack;
 /// Parsers and validators quote their input, which may be a whole file.
 pub(super) const PROBLEM_BYTES_MAX: usize = 300;
 pub(super) const WORK_REMEDY: &str = "make it smaller, or simplify the schema";
-const BYTE_ORDER_MARK: &str = "the value starts with a byte order mark (U+FEFF), which many parsers \
-     reject; save it as UTF-8 without the mark";
 
 /// A format, and optionally a compiled schema.
 pub struct ValueChecker {
@@ -36,23 +35,29 @@ impl ValueChecker {
     /// Checks one value. It may block.
     ///
     /// # Errors
-    /// The first problem and its position, as one short line.
-    pub fn check(&self, value: &[u8]) -> Result<(), String> {
+    /// The first problem and its position, as one short line. Not every problem has a remedy.
+    pub fn check(&self, value: &[u8]) -> Result<(), Explanation> {
         if value.starts_with("\u{feff}".as_bytes()) && !self.format.allows_byte_order_mark() {
-            return Err(BYTE_ORDER_MARK.to_owned());
+            return Err(Explanation::new(
+                "the value starts with a byte order mark (U+FEFF), which many parsers reject",
+                "save it as UTF-8 without the mark",
+            ));
         }
         let mut budget = Budget::for_size(value.len());
         let documents = self.parse(value, &mut budget).map_err(|problem| {
-            let remedy = budget.is_spent().then_some("; use fewer aliases");
-            abridge(&problem) + remedy.unwrap_or_default()
+            let remedy = budget.is_spent().then_some("use fewer aliases");
+            Explanation::new(abridge(&problem), remedy.unwrap_or_default())
         })?;
         let Some(schema) = &self.schema else {
             return Ok(());
         };
         match schema.first_violation(&documents, &mut budget) {
             Ok(None) => Ok(()),
-            Ok(Some(it)) => Err(abridge(&format!("the value violates the schema {it}"))),
-            Err(problem) => Err(format!("{problem}; {WORK_REMEDY}")),
+            Ok(Some(it)) => {
+                let problem = abridge(&format!("the value violates the schema {it}"));
+                Err(Explanation::new(problem, ""))
+            }
+            Err(problem) => Err(Explanation::new(problem, WORK_REMEDY)),
         }
     }
 

@@ -247,7 +247,7 @@ impl Selection {
         match self.encoding.unwrap_or_default() {
             Encoding::Json => key_document::check_json(kv.value())
                 .map(|()| JSON)
-                .map_err(|problem| refuse(Refusal::Value(problem))),
+                .map_err(|problem| refuse(Refusal::Value(problem.to_string()))),
             Encoding::Text if str::from_utf8(kv.value()).is_ok() => Ok("text/plain; charset=utf-8"),
             Encoding::Text => Ok("application/octet-stream"),
         }

@@ -81,7 +81,7 @@ fn a_follower_that_fails_is_reported_and_a_single_look_is_not() {
         let follower = wait(node, "a/?wait=10m", "").await;
         put(node, "a/k/below", "", "1").await;
         follower.reply().await.expect(422);
-        assert!(matches!(&unreadable()[..], [only] if only.error.contains("`a/k`")));
+        assert!(matches!(&unreadable()[..], [only] if only.error.cause.contains("`a/k`")));
         put(node, "a/k", "", "").await;
         assert_eq!(unreadable(), []);
     });

@@ -64,7 +64,7 @@ impl Choice {
         let with_audiences = requirement.get("provider_and_audiences");
         if let Some(name) = text(with_audiences.unwrap_or(requirement), "provider_name") {
             let Some(provider) = providers.named(name) else {
-                requirement.invalid("there is no such provider; add it to `providers`");
+                requirement.invalid("there is no such provider", "add it to `providers`");
                 return Err(Lost);
             };
             self.add(provider, with_audiences.map(|it| texts(it, "audiences")))

@@ -25,7 +25,7 @@ pub(super) fn allowed(rules: Field<'_>, inputs: &Inputs) -> Expr {
             return Expr::constant(true);
         }
         Some(_) => {
-            rules.invalid("unknown `action`; use ALLOW, DENY or LOG");
+            rules.invalid("unknown `action`", "use ALLOW, DENY or LOG");
             return Expr::constant(false);
         }
     };
