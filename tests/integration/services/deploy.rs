@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::{CommandOutput, SecureMesh, until, until_some};
+use crate::harness::{self, CommandOutput, SecureMesh, until, until_some};
 
 const CONFIG: &str = "[{kind: Service, name: web, nodes: all}, {kind: Service, name: visitor}, \
                       {kind: Settings, name: web, min_healthy_time: 2s}]";
@@ -176,6 +176,51 @@ fn a_release_that_fails_its_calls_reaches_one_instance_and_is_undone() {
         deploy(&mesh, "r2-500", &["--skip-traffic-check"]).ok();
         assert_eq!(second.starts(), ["r1-200", "r2-500"]);
     });
+}
+
+#[test]
+fn a_release_is_judged_although_every_session_sticks_to_another_instance() {
+    let (mesh, instances) = start::<2>("r1-200");
+    mesh.apply(
+        "[{kind: Listener, name: web, bind: ':8080', protocol: http}, {kind: VirtualHost, \
+         name: shop, domains: [shop.test], routes: [{to: {service: web}, sticky: {}}]}]",
+    );
+    let visit = |cookie: &mut String| {
+        let head = "GET / HTTP/1.1\r\nhost: shop.test\r\nconnection: close";
+        let request = format!("{head}\r\ncookie: {cookie}\r\n\r\n");
+        let response = harness::request(mesh.nodes[0].address(8080), &request).ok()?;
+        if let Some(header) = response.header("set-cookie") {
+            header.split(';').next().unwrap().clone_into(cookie);
+        }
+        std::thread::sleep(Duration::from_millis(50));
+        Some(response.status)
+    };
+    let mut cookies = vec![String::new(); 4];
+    for cookie in &mut cookies {
+        until("the user has a session", || visit(cookie) == Some(200));
+    }
+    let mut deploy_to_users = |release: &str| {
+        std::thread::scope(|scope| {
+            let (work, mut statuses) = (scope.spawn(|| deploy(&mesh, release, &[])), Vec::new());
+            while !work.is_finished() {
+                statuses.extend(cookies.iter_mut().map(&visit));
+            }
+            (work.join().unwrap(), statuses)
+        })
+    };
+    let (done, statuses) = deploy_to_users("r2-200");
+    done.ok();
+    assert!(statuses.iter().all(|it| *it == Some(200)), "{statuses:?}");
+
+    let failed = deploy_to_users("r3-500").0.exits(1).stderr;
+    assert!(failed.contains("calls failed"), "{failed}");
+    assert!(!failed.contains("dependency"), "{failed}");
+    let [first, second] = &instances;
+    until("the first instance has returned", || {
+        first.starts().len() == 4
+    });
+    assert_eq!(first.starts(), ["r1-200", "r2-200", "r3-500", "r2-200"]);
+    assert_eq!(second.starts(), ["r1-200", "r2-200"]);
 }
 
 #[test]

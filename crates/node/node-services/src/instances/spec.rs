@@ -51,6 +51,8 @@ pub struct InstanceSpec {
     pub(crate) port_owner: Option<u32>,
     pub name: Option<Arc<str>>,
     pub labels: BTreeMap<String, String>,
+    /// Its release is on trial, and asks callers for calls.
+    pub wants_calls: bool,
     pub(crate) weight: u32,
     /// It listens, and its holder finds it healthy. Otherwise it is unhealthy whatever its probe.
     pub(crate) is_ready: bool,
@@ -116,6 +118,7 @@ impl InstanceSpec {
             port_owner: None,
             name: None,
             labels: BTreeMap::new(),
+            wants_calls: false,
             weight: 1,
             is_ready: true,
             skips_default_probe: false,
@@ -151,6 +154,10 @@ impl InstanceSpec {
         };
         let mut labels = self.labels.clone();
         details.write_labels(&mut labels);
+        if self.wants_calls {
+            let label = proxy_server::HostedInstance::TRIAL_LABEL;
+            labels.insert(label.to_owned(), "true".to_owned());
+        }
         labels
     }
 

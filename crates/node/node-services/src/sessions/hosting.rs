@@ -119,7 +119,7 @@ impl Hosting<'_> {
                 port.check().await;
             }
             // Nothing waits for the instance to be ready any more.
-            let _ = self.update(&mut hosted, &ports);
+            let _ = self.update(&mut hosted, &ports, false);
         }
         if has_waited {
             drain.end_stream_time();
@@ -164,7 +164,7 @@ impl Hosting<'_> {
                 port.check().await;
                 port.report_exposure().await;
             }
-            let status = self.update(hosted, ports);
+            let status = self.update(hosted, ports, trial.wanted_calls > 0);
             let is_pending = hosted
                 .iter()
                 .all(|it| it.state() != InstanceState::Registered);
@@ -216,11 +216,19 @@ impl Hosting<'_> {
     }
 
     /// Adds, updates or removes the instance. Fails with what it is waiting for.
-    fn update(&self, slot: &mut Option<Hosted>, ports: &[WatchedPort<'_>]) -> Result<(), String> {
+    fn update(
+        &self,
+        slot: &mut Option<Hosted>,
+        ports: &[WatchedPort<'_>],
+        wants_calls: bool,
+    ) -> Result<(), String> {
         let main = &ports[0];
         let failed = |error| format!("{}: {error}", main.offer.listen);
         let readiness = main.socket().and_then(|_| self.health());
-        let spec = |socket: &OwnSocket| self.spec(socket, ports, readiness.is_ok());
+        let spec = |socket: &OwnSocket| InstanceSpec {
+            wants_calls,
+            ..self.spec(socket, ports, readiness.is_ok())
+        };
         let kept = slot
             .take()
             .filter(|Hosted { socket, .. }| match &main.listener {

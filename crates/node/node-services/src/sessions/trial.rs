@@ -12,6 +12,12 @@ use crate::settings::Subscription;
 
 /// A request that takes longer may be a long poll.
 const SLOW_MICROS: u64 = 5_000_000;
+/// How long a release waits for calls before it asks for some.
+const ASK_AFTER_MS: u64 = 1000;
+/// It asks until this many calls have succeeded.
+const SUCCESSES_MIN: u64 = 3;
+/// How long the lack of any call extends a trial. Not every call can be diverted.
+const STARVED_EXTENSION_MS: u64 = 15_000;
 
 /// The calls to the running command, and to the one before it.
 pub(super) struct Trial {
@@ -26,6 +32,8 @@ pub(super) struct Trial {
     /// The last counters of the Service's other instances, by id.
     others: BTreeMap<String, CallCounts>,
     control: Control,
+    /// The successful calls that it asks for, because sticky sessions or zones keep them elsewhere.
+    pub(super) wanted_calls: u64,
     is_rejected: bool,
     /// It replaces a rejected release, and has the baseline of that one.
     is_fallback: bool,
@@ -41,6 +49,7 @@ impl Trial {
             before: None,
             others: BTreeMap::new(),
             control: Control::default(),
+            wanted_calls: 0,
             is_rejected: false,
             is_fallback: false,
         }
@@ -65,7 +74,9 @@ impl Trial {
     /// Returns whether one is still awaited.
     pub(super) fn advance(&mut self, instance: &LocalInstance, settings: &Subscription) -> bool {
         let now_ms = millis(self.started.elapsed());
-        self.calls.record(read(instance), now_ms);
+        let reading = read(instance);
+        self.calls.record(reading, now_ms);
+        self.wanted_calls = 0;
         let listed_ms = *self.listed_ms.get_or_insert(now_ms);
         let Some(time) = settings.trial_time(self.started) else {
             return false;
@@ -73,7 +84,16 @@ impl Trial {
         let mut others = settings.service_calls();
         others.remove(&*instance.id());
         self.add_control(others);
-        let verdict = self.judge(listed_ms.saturating_add(millis(time)));
+        let mut end_ms = listed_ms.saturating_add(millis(time));
+        let is_busy = self.before.is_some() && self.control.responses > 0;
+        if is_busy && reading.finished + reading.begun + reading.waiting == 0 {
+            end_ms = end_ms.saturating_add(STARVED_EXTENSION_MS);
+        }
+        let verdict = self.judge(end_ms);
+        if is_busy && verdict.is_none() && now_ms >= listed_ms + ASK_AFTER_MS {
+            let successes = (reading.responses + reading.begun).saturating_sub(reading.errors);
+            self.wanted_calls = SUCCESSES_MIN.saturating_sub(successes);
+        }
         verdict.map(|it| settings.set_verdict(it)).is_none()
     }
 

@@ -53,6 +53,8 @@ pub(crate) struct Upstream {
     pub(crate) endpoints: Box<[Rc<Endpoint>]>,
     /// The endpoint that each value of a sticky cookie names. Filled by its first use.
     pub(crate) sticky_tokens: OnceCell<HashMap<u64, usize>>,
+    /// The instance that asks for calls, and when this worker may send it the next one.
+    on_trial: Option<(usize, Cell<Instant>)>,
     worker: usize,
     /// By group index.
     balancers: RefCell<Box<[Balancer]>>,
@@ -149,6 +151,7 @@ impl Upstream {
         let balancer = |_| Balancer::new(&cluster, seed);
         let balancers = endpoint_set.groups.iter().map(balancer).collect();
         let upstream = Self {
+            on_trial: named::on_trial(&cluster).map(|index| (index, Cell::new(now))),
             configured: endpoint_set.configured.clone(),
             cluster,
             shared,

@@ -154,6 +154,9 @@ impl HostedInstances {
 }
 
 impl HostedInstance {
+    /// The label with which an instance asks callers for the calls that its trial lacks.
+    pub const TRIAL_LABEL: &str = "skein/trial";
+
     /// The number of requests, tunnels and TCP connections in flight.
     pub fn in_flight(&self) -> u64 {
         // In this order, so that no call is seen to finish without being seen to start.

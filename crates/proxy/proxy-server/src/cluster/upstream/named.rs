@@ -1,11 +1,37 @@
 //! Picks the endpoint that a request names: a Service's instance, or that of a sticky cookie.
+//! An instance whose new release is on trial can also ask for requests.
+
+use std::time::Duration;
 
 use proxy_balance::EndpointGroups;
+use proxy_config::compiled::Cluster;
 use tokio::time::Instant;
 
 use super::Upstream;
+use crate::HostedInstance;
+
+/// How often a worker diverts a request to an instance on trial. Each can move a session.
+const TRIAL_CALL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The instance that asks for calls.
+pub(super) fn on_trial(cluster: &Cluster) -> Option<usize> {
+    cluster.service.as_ref()?;
+    (cluster.endpoints.iter()).position(|it| it.labels.value(HostedInstance::TRIAL_LABEL).is_some())
+}
 
 impl Upstream {
+    /// The instance on trial, if it is in `group` and its next call is due.
+    #[inline]
+    pub(crate) fn pick_on_trial(&self, group: usize, avoid: &[usize]) -> Option<usize> {
+        let (endpoint, due) = self.on_trial.as_ref()?;
+        let now = Instant::now();
+        if now < due.get() || !avoid.is_empty() || !self.can_serve(group, *endpoint) {
+            return None;
+        }
+        due.set(now + TRIAL_CALL_INTERVAL);
+        Some(*endpoint)
+    }
+
     /// Whether `endpoint` is eligible in `group`, and not in connect back-off.
     pub(crate) fn can_serve(&self, group: usize, endpoint: usize) -> bool {
         let groups = self.groups.borrow();

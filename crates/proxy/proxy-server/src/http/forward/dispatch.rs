@@ -184,6 +184,9 @@ fn pick(request: &UpstreamRequest<'_>, retries: &RetryState<'_>, group: usize) -
         let endpoint = upstream.pick_named(name, &retries.failed)?;
         return Some(Choice { group, endpoint });
     }
+    if let Some(endpoint) = upstream.pick_on_trial(group, &retries.failed) {
+        return Some(Choice { group, endpoint });
+    }
     if context.route.sticky.is_some()
         && let Some(endpoint) = super::sticky::endpoint(context, upstream, request.subset)
         && !retries.failed.contains(&endpoint)
