@@ -214,6 +214,7 @@ impl Scope {
                 entry: flow.entry.clone(),
                 cluster: flow.cluster.clone().filter(|_| is_own_cluster),
                 counts: flow.counts.clone(),
+                is_quiet: flow.is_quiet,
                 // It ends with the endpoint's address.
                 last_error: error
                     .map(|it| if is_own_cluster { it } else { FOREIGN_CLUSTER }.into()),

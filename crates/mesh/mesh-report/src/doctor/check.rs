@@ -26,6 +26,8 @@ pub(super) struct Found {
     /// The resources, besides the subject, whose change could cause it.
     pub(super) related: Vec<String>,
     pub(super) graph_node: Option<String>,
+    /// The command to run next, if that of its code would not show the cause.
+    pub(super) command: Option<String>,
 }
 
 impl Found {
@@ -209,7 +211,7 @@ fn problem(code: Code, subject: &str, found: &[&Found], facts: &Facts) -> Option
         cause: cause.clone(),
         message,
         remedy: worst.finding.remedy.clone().unwrap_or_default(),
-        command: code.command(server.unwrap_or(subject)),
+        command: (worst.command.clone()).unwrap_or_else(|| code.command(server.unwrap_or(subject))),
         change: change.map(|it| Change {
             version: it.version,
             time_ms: it.time_ms,

@@ -11,13 +11,16 @@ use crate::merge::SeenCauses;
 /// The most endpoints that a finding names.
 const NAMED_MAX: usize = 3;
 
+const PROBE_STATUS_REMEDY: &str =
+    "the probe gets this status: check the path in `probe`, and the application's log";
+
 /// The causes of each endpoint, by its address. Those with a known cause come first.
-pub(super) struct DownEndpoints<'a>(Vec<(&'a str, Vec<CauseRow>)>);
+pub(super) struct DownEndpoints<'a>(Vec<(&'a str, SeenCauses<'a>)>);
 
 impl<'a> DownEndpoints<'a> {
     /// Those of `clusters`, which are one Cluster or the ports of one Service.
     pub(super) fn of(clusters: &BTreeSet<String>, facts: &'a Facts) -> Self {
-        let mut by_address: BTreeMap<&str, SeenCauses<'_>> = BTreeMap::new();
+        let mut by_address: BTreeMap<&'a str, SeenCauses<'a>> = BTreeMap::new();
         for (node, symptoms) in facts.symptoms() {
             let listed = clusters
                 .iter()
@@ -27,21 +30,30 @@ impl<'a> DownEndpoints<'a> {
                 seen.add(&node.name, endpoint);
             }
         }
-        let mut all = Vec::from_iter(by_address.into_iter().map(|(at, seen)| (at, seen.rows())));
-        all.sort_by_key(|(_, causes)| causes.is_empty());
+        let mut all = Vec::from_iter(by_address);
+        all.sort_by_cached_key(|(_, causes)| causes.rows().is_empty());
         Self(all)
     }
 
     /// The most common cause of the first endpoint.
     pub(super) fn cause(&self) -> Option<Cause> {
         let (_, causes) = self.0.first()?;
-        Some(causes.first()?.code)
+        Some(causes.rows().first()?.code)
+    }
+
+    /// The remedy for that `cause`. A status alone would not show that only the probe may get it.
+    pub(super) fn remedy(&self, cause: Cause) -> &'static str {
+        let is_probed = (self.0.first()).is_some_and(|(_, causes)| causes.has_probes());
+        match cause {
+            Cause::Status(_) if is_probed => PROBE_STATUS_REMEDY,
+            _ => cause.remedy(),
+        }
     }
 
     /// The first few, each with its causes.
     pub(super) fn describe(&self) -> Option<String> {
         let named = self.0.iter().take(NAMED_MAX);
-        let named = named.map(|(address, causes)| CauseRow::explain(address, causes));
+        let named = named.map(|(address, causes)| CauseRow::explain(address, &causes.rows()));
         (!self.0.is_empty()).then(|| Vec::from_iter(named).join("; "))
     }
 }

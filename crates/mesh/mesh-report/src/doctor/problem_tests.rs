@@ -174,6 +174,48 @@ fn a_down_endpoint_is_explained_by_its_probers_and_not_by_an_earlier_error() {
 }
 
 #[test]
+fn a_failing_service_leads_to_its_errors_unless_an_instance_is_down() {
+    let mut facts = with_flows(&[flow("service:api", &[(16, 16)])]);
+    let command = |facts: &Facts| examine(facts).problems.remove(0).command;
+    assert_eq!(command(&facts), "skein errors --cluster Service/api");
+    let down = Availability {
+        endpoints: 1,
+        healthy: 0,
+        ejected: 0,
+    };
+    let of_n1 = facts.nodes[0].symptoms.get_or_insert_default();
+    of_n1.clusters.insert("default/service:api".into(), down);
+    assert_eq!(command(&facts), "skein services api");
+}
+
+#[test]
+fn old_errors_do_not_return_with_those_of_another_route() {
+    for errors in [3, 30] {
+        let mut old = flow("old", &[(0, 0), (errors, errors)]);
+        old.is_quiet = true;
+        let facts = with_flows(&[old, flow("api", &[(10, 10), (0, 0)])]);
+        assert_eq!(listed(&facts), ["no-healthy-endpoint Cluster/api"]);
+    }
+}
+
+#[test]
+fn the_remedy_for_a_status_says_whether_the_probe_gets_it() {
+    let status = Some(crate::cause::Cause::Status(404));
+    for (probe_cause, attempt_cause) in [(status, None), (None, status)] {
+        let mut facts = with_flows(&[flow("api", &[(16, 16)])]);
+        let endpoint = crate::report::EndpointState {
+            probe_cause,
+            attempt_cause,
+            ..Default::default()
+        };
+        let of_n1 = facts.nodes[0].symptoms.get_or_insert_default();
+        (of_n1.down_endpoints).insert("default/api".to_owned(), vec![endpoint]);
+        let remedy = examine(&facts).problems.remove(0).remedy;
+        assert_eq!(remedy.contains("the probe"), probe_cause.is_some());
+    }
+}
+
+#[test]
 fn only_a_change_of_the_subject_just_before_is_named() {
     let named = |resource: &str, time_ms| {
         let mut facts = with_flows(&[flow("api", &[(10, 10)])]);

@@ -42,12 +42,21 @@ impl Seen {
         let down = DownEndpoints::of(&self.clusters, facts);
         let details = match down.cause() {
             Some(cause) => {
-                self.remedy = cause.remedy();
+                self.remedy = down.remedy(cause);
                 down.describe()
             }
             None => self.last_error.take().or_else(|| down.describe()),
         };
         self.cause.extend(details.map(|it| format!(": {it}")));
+    }
+
+    /// Whether it is a Service whose instances all count as healthy, so that only its failed
+    /// requests show the cause.
+    fn is_healthy_service(&self, facts: &Facts) -> bool {
+        let lacks_endpoints =
+            |cluster: &String| (facts.symptoms()).any(|(_, it)| it.clusters.contains_key(cluster));
+        self.clusters.iter().any(|it| it.contains("/service:"))
+            && !self.clusters.iter().any(lacks_endpoints)
     }
 }
 
@@ -106,9 +115,12 @@ pub(super) fn check(facts: &Facts) -> Check {
         if nodes.len() < examined {
             message += &format!("; seen on {}", name_nodes(&nodes));
         }
+        let command =
+            (seen.is_healthy_service(facts)).then(|| Code::RequestsFailing.command(&subject));
         let found = check
             .add(code, Outcome::Warning, None, message, seen.remedy)
             .about(subject);
+        found.command = command;
         found.related = Vec::from_iter(seen.related.iter().map(|it| resource_subject(it)));
         (found.nodes, found.graph_node) = (nodes, graph_node(&seen.resource));
     }
@@ -149,9 +161,12 @@ fn judge(symptoms: &Symptoms, facts: &Facts) -> Vec<Seen> {
     }
     let mut all = Vec::new();
     for (cluster, flows) in by_cluster {
+        // Old errors are listed again whenever another route of their virtual host fails.
+        let is_quiet = flows.iter().all(|it| it.is_quiet);
+        let recent: &[&FlowErrors] = if is_quiet { &[] } else { &flows };
         let seen = match Withdrawal::of(cluster) {
-            Some(withdrawal) => withdrawal.judge(cluster, &flows, symptoms),
-            None => judge_cluster(cluster, &flows, symptoms, facts),
+            Some(withdrawal) => withdrawal.judge(cluster, recent, symptoms),
+            None => judge_cluster(cluster, recent, symptoms, facts),
         };
         if seen
             .as_ref()
@@ -164,6 +179,9 @@ fn judge(symptoms: &Symptoms, facts: &Facts) -> Vec<Seen> {
         all.extend(seen);
     }
     for (entry, flows) in by_entry {
+        if flows.iter().all(|it| it.is_quiet) {
+            continue;
+        }
         let codes = [Code::RequestsFailing, Code::FiltersFailing];
         let open = codes.into_iter().find(|it| is_open(facts, *it, entry));
         let Some(percent) = Series::sum(&flows).failing_percent(open.is_some()) else {

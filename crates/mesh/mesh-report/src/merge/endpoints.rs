@@ -67,6 +67,10 @@ impl<'a> SeenCauses<'a> {
         (self.attempts).extend(endpoint.attempt_cause.map(|it| (node, it)));
     }
 
+    pub(crate) fn has_probes(&self) -> bool {
+        !self.probes.is_empty()
+    }
+
     /// Probes take precedence: they continue once the endpoint gets no traffic, so theirs is the
     /// current cause.
     pub(crate) fn rows(&self) -> Vec<CauseRow> {

@@ -105,6 +105,7 @@ impl Code {
         let template = match (self, kind) {
             (Self::NoHealthyEndpoint | Self::EndpointsDown, "Service") => "skein services {name}",
             (Self::NoHealthyEndpoint | Self::EndpointsDown, "Cluster") => "skein endpoints {name}",
+            (Self::RequestsFailing, "Service") => "skein errors --cluster Service/{name}",
             (Self::ClusterOverflow, "Cluster") => "skein errors --cluster {name}",
             (Self::RequestsFailing | Self::FiltersFailing, "VirtualHost") => {
                 "skein errors --virtual-host {name}"

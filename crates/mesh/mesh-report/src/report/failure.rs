@@ -68,7 +68,7 @@ pub struct Failure {
 pub struct FailureQuery {
     /// Only those whose request id starts with this, or whose trace id is this.
     pub request_id: Option<String>,
-    /// Only those of this cluster (`namespace/name`).
+    /// Only those of this cluster (`namespace/name`). A Service's includes its named ports.
     pub cluster: Option<String>,
     /// Only those of this virtual host.
     pub host: Option<String>,
@@ -102,10 +102,16 @@ impl FailureQuery {
         let has_id = |id: &String| {
             failure.request_id.starts_with(id) || failure.trace_id.as_ref() == Some(id)
         };
+        let has_cluster = |wanted: &String| {
+            let cluster = failure.cluster().unwrap_or_default();
+            cluster.strip_prefix(wanted.as_str()).is_some_and(|rest| {
+                rest.is_empty() || (rest.starts_with(':') && wanted.contains("/service:"))
+            })
+        };
         let host = &failure.flow.host;
         (self.client_errors || !failure.is_client_error)
             && self.request_id.as_ref().is_none_or(has_id)
-            && (self.cluster.is_none() || self.cluster.as_deref() == failure.cluster().as_deref())
+            && self.cluster.as_ref().is_none_or(has_cluster)
             && (self.host.is_none() || self.host.as_deref() == host.as_deref())
             && (self.statuses.as_ref()).is_none_or(|it| it.contains(&failure.status))
             && (self.search.is_empty() || failure.contains(&self.search))
@@ -163,6 +169,21 @@ impl Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_query_for_a_service_includes_its_named_ports() {
+        let query = FailureQuery {
+            cluster: Some("default/service:api".to_owned()),
+            ..FailureQuery::default()
+        };
+        let matches = |name: &str| {
+            let mut failure = Failure::default();
+            failure.flow.cluster = Some(format!("default/{name}").into());
+            query.matches(&failure)
+        };
+        assert!(matches("service:api") && matches("service:api:grpc"));
+        assert!(!matches("service:api2") && !matches("api"));
+    }
 
     #[test]
     fn a_query_filters_by_status_and_text() {

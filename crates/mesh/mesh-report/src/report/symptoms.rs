@@ -151,6 +151,10 @@ pub struct FlowErrors {
     pub cluster: Option<Arc<str>>,
     /// The requests and the errors in each interval, newest first.
     pub counts: Vec<(u64, u64)>,
+    /// Whether it has no recent error, and is listed only because a related flow has one. 0.6 does
+    /// not report it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_quiet: bool,
     /// The latest error, in words.
     pub last_error: Option<String>,
     /// Its cause, if that lies with the upstream. 0.6 does not report it.
@@ -180,7 +184,9 @@ fn first_hops(counters: &Counters) -> impl Iterator<Item = &Flow> {
 /// Selects [`Symptoms::flows`] from intervals, which are newest first.
 pub(super) fn flow_errors(intervals: &[&Counters]) -> Vec<FlowErrors> {
     let (mut entries, mut clusters, mut age_ms) = (BTreeSet::new(), BTreeSet::new(), 0);
+    let mut recent_intervals = 0;
     for counters in intervals {
+        recent_intervals += 1;
         for flow in first_hops(counters).filter(|it| it.traffic.errors > 0) {
             let (entry, cluster) = group(&flow.key);
             entries.insert(entry);
@@ -211,6 +217,7 @@ pub(super) fn flow_errors(intervals: &[&Counters]) -> Vec<FlowErrors> {
         .map(|(((kind, name), cluster), counts)| FlowErrors {
             entry: format!("{kind}/{name}"),
             cluster: cluster.clone(),
+            is_quiet: counts.iter().take(recent_intervals).all(|it| it.1 == 0),
             counts,
             ..FlowErrors::default()
         });
@@ -249,10 +256,33 @@ impl Symptoms {
                 text = cause.to_string();
             }
             let is_relayed = failure.details.is_empty() && failure.endpoint.is_some();
-            flow.cause = (failure.cause).or(is_relayed.then_some(Cause::Status(failure.status)));
+            let status = is_relayed.then_some(Cause::Status(failure.status));
+            flow.cause = failure.cause.or(status);
             text.extend(failure.endpoint.iter().map(|it| format!(" ({it})")));
             (flow.last_error, flow.flags) = (Some(text), failure.flags.clone());
             flow.filter_resource = failure.known_filter_resource().map(str::to_owned);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flow_with_only_old_errors_is_quiet() {
+        let failing = |cluster: &str| {
+            let mut flow = Flow::default();
+            flow.key.cluster = Some(cluster.into());
+            (flow.traffic.requests, flow.traffic.errors) = (3, 3);
+            Counters {
+                span_ms: RECENT_MS,
+                flows: vec![flow],
+                ..Counters::default()
+            }
+        };
+        let flows = flow_errors(&[&failing("new"), &failing("old")]);
+        let found = Vec::from_iter(flows.iter().map(|it| (it.cluster.as_deref(), it.is_quiet)));
+        assert_eq!(found, [(Some("new"), false), (Some("old"), true)]);
     }
 }

@@ -6,6 +6,7 @@ use mesh_report::merge;
 use mesh_report::report::{FailureQuery, ReportRequest};
 use mesh_report::view::{Errors, Origin, ViewError};
 use node_mesh::reports::Fetched;
+use proxy_config::Kind;
 
 use crate::views::context::Context;
 use crate::views::parameters::{Parameters, ROWS_MAX, truncate};
@@ -26,9 +27,18 @@ pub(super) fn request(
 pub(super) fn query(context: &Context, parameters: &Parameters) -> Result<FailureQuery, ViewError> {
     let share = ROWS_MAX.div_ceil(context.status.nodes.len().max(1));
     let host = parameters.text("host");
+    let exists = |kind: Kind, namespace: &str, name: &str| {
+        let mut all = context.active.resources().of_kind(kind);
+        all.any(|it| {
+            let id = it.id();
+            *id.name.namespace == *namespace && *id.name.name == *name
+        })
+    };
     Ok(FailureQuery {
         request_id: parameters.text("request_id").map(str::to_owned),
-        cluster: parameters.cluster(),
+        cluster: parameters.cluster(|namespace, name| {
+            exists(Kind::Service, namespace, name) && !exists(Kind::Cluster, namespace, name)
+        }),
         host: host.map(|host| host.strip_prefix("default/").unwrap_or(host).to_owned()),
         client_errors: parameters.text("status") != Some("errors"),
         statuses: statuses(parameters)?,

@@ -73,12 +73,20 @@ impl Parameters {
         Search::new(self.text("search").unwrap_or_default())
     }
 
-    /// The `cluster` parameter, as `namespace/name`.
-    pub(super) fn cluster(&self) -> Option<String> {
-        self.text("cluster").map(|name| match name.contains('/') {
-            true => name.to_owned(),
-            false => format!("{}/{name}", proxy_config::DEFAULT_NAMESPACE),
-        })
+    /// The `cluster` parameter, as `namespace/name`, or as `namespace/service:name` for a Service. It
+    /// may start with its kind, as a problem's subject does. Otherwise `means_service` decides,
+    /// given the namespace and the name.
+    pub(super) fn cluster(&self, means_service: impl Fn(&str, &str) -> bool) -> Option<String> {
+        let text = self.text("cluster")?;
+        let (kind, path) = match text.split_once('/') {
+            Some((kind @ ("Cluster" | "Service"), path)) => (Some(kind), path),
+            _ => (None, text),
+        };
+        let default = (proxy_config::DEFAULT_NAMESPACE, path);
+        let (namespace, name) = path.split_once('/').unwrap_or(default);
+        let is_service = kind.map_or_else(|| means_service(namespace, name), |it| it == "Service");
+        let prefix = if is_service { "service:" } else { "" };
+        Some(format!("{namespace}/{prefix}{name}"))
     }
 }
 
@@ -103,6 +111,23 @@ mod tests {
         assert_eq!(top(&[("limit", "")]).unwrap().limit(7), Ok(7));
         let huge = top(&[("limit", "18446744073709551615")]).unwrap();
         assert_eq!(huge.limit(7), Ok(ROWS_MAX));
+    }
+
+    #[test]
+    fn a_cluster_may_be_named_by_its_service() {
+        for (text, expected) in [
+            ("api", "default/service:api"),
+            ("shop/api", "shop/service:api"),
+            ("service:api", "default/service:api"),
+            ("web", "default/web"),
+            ("Service/web", "default/service:web"),
+            ("Service/shop/web", "shop/service:web"),
+            ("Cluster/api", "default/api"),
+        ] {
+            let parameters = Parameters(vec![("cluster".to_owned(), text.to_owned())]);
+            let cluster = parameters.cluster(|_, name| name == "api");
+            assert_eq!(cluster.as_deref(), Some(expected));
+        }
     }
 
     #[test]

@@ -113,6 +113,12 @@ fn vertex_row(live: &LiveVertex) -> TopRow {
     }
 }
 
+/// Whether `cluster` is `wanted`, or a named port of that Service.
+fn is_named(cluster: &str, wanted: &str) -> bool {
+    let rest = cluster.strip_prefix(wanted);
+    rest.is_some_and(|it| it.is_empty() || (it.starts_with(':') && wanted.contains("/service:")))
+}
+
 pub(super) fn endpoints(
     snapshot: &Snapshot,
     parameters: &Parameters,
@@ -126,18 +132,21 @@ pub(super) fn endpoints(
         ("problems", &[Unhealthy, Ejected]),
     ];
     let states = parameters.choice("state", &states)?;
-    let (cluster, search) = (parameters.cluster(), parameters.search());
+    let exists = |cluster: &str| {
+        let (id, vertices) = (format!("cluster:{cluster}"), snapshot.graph.vertices());
+        vertices.iter().any(|it| is_named(&it.vertex.id, &id))
+            || (snapshot.endpoints.iter()).any(|row| is_named(&row.cluster, cluster))
+    };
+    let cluster = parameters.cluster(|namespace, name| !exists(&format!("{namespace}/{name}")));
+    if cluster.as_deref().is_some_and(|it| !exists(it)) {
+        let message = "no running node has this cluster; see `skein config list`";
+        return Err(ViewError::NotFound(message.to_owned()));
+    }
+    let search = parameters.search();
     let mut rows: Vec<&EndpointRow> = (snapshot.endpoints.iter())
-        .filter(|row| cluster.as_ref().is_none_or(|it| *it == row.cluster))
+        .filter(|row| cluster.as_ref().is_none_or(|it| is_named(&row.cluster, it)))
         .filter(|row| search.matches(&row.cluster) || search.matches(&row.address))
         .collect();
-    if let Some(cluster) = cluster.filter(|_| rows.is_empty()) {
-        let (id, vertices) = (format!("cluster:{cluster}"), snapshot.graph.vertices());
-        if !vertices.iter().any(|it| it.vertex.id == id) {
-            let message = "no running node has this cluster; see `skein config list`";
-            return Err(ViewError::NotFound(message.to_owned()));
-        }
-    }
     let counts = EndpointCounts::of(rows.iter().copied());
     rows.retain(|row| states.is_none_or(|states| states.contains(&row.state)));
     rows.sort_by_key(|row| Reverse(row.state.max(Healthy)));

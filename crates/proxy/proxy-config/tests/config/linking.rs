@@ -58,6 +58,7 @@ fn a_referenced_resource_cannot_be_deleted() {
     assert!(
         texts(&found)[0].starts_with("VirtualHost/shop: routes[1].to: there is no Cluster `b`")
     );
+    assert!(texts(&found)[0].contains("it is still used here; remove this reference first"));
     let named_listener = with(
         &base,
         "{kind: VirtualHost, name: h, domains: [h], listeners: [web], routes: [{to: a}]}",

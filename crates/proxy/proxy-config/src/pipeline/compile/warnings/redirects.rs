@@ -59,7 +59,10 @@ pub(super) fn loops(linked: &Linked, hosts: &[&Resource]) -> Vec<Diagnostic> {
 fn warning(hop: &Hop<'_>, next: &Hop<'_>, all: &[Hop<'_>]) -> Diagnostic {
     let text = if hop.request == next.request {
         let remedy = match hop.sets_https {
-            true => "set `listeners` so that only plaintext listeners serve this redirect",
+            true => {
+                "use `redirect_to_https` in the plaintext Listener instead, or set `listeners` to \
+                 that Listener and the redirect's `port` to the TLS port"
+            }
             false => "change the target, or add a route for it before this one",
         };
         let url = hop.request.url();

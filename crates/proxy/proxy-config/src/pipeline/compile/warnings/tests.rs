@@ -200,6 +200,8 @@ fn an_https_redirect_loops_once_the_tls_listener_serves_it() {
         fields(&[PLAIN, &everywhere], &[TLS]),
         "v routes[0].redirect"
     );
+    let advice = of_change(&[PLAIN, TLS], &[&everywhere])[0].to_string();
+    assert!(advice.contains("`redirect_to_https`") && advice.contains("`port`"));
     let plain_only = host("v", "domains: [a.test], listeners: [plain]", route);
     assert_eq!(fields(&[PLAIN, TLS], &[&plain_only]), "");
     let route = "{match: {headers: [{name: x-forwarded-proto, exact: http}]}, \
