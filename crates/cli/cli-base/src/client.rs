@@ -1,7 +1,7 @@
 //! Connecting to a mesh: the connection options, credentials, the session and the command runner.
 
 pub mod changes;
-pub mod cut_off;
+mod cut_off;
 pub mod enrollment;
 mod explain;
 pub mod history;

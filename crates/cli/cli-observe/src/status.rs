@@ -7,8 +7,7 @@ use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
 use cli_base::client::changes;
-use cli_base::client::cut_off::confirmed_loss;
-use cli_base::client::quorum;
+use cli_base::client::quorum::{self, confirmed_loss};
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;

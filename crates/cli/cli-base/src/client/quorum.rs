@@ -8,23 +8,32 @@ use std::time::Duration;
 use control_api::MESSAGE_BYTES_MAX;
 use control_api::v1::mesh_client::MeshClient;
 use control_api::v1::{ConfigState, NodeStatus, Role, StatusRequest, StatusResponse};
+use futures_util::future::join_all;
 use mesh_report::quorum::{QuorumLoss, Voter};
 use store_client::outage::{Reach, reach};
 use store_client::{CallChannel, Client};
 use tokio::time::{Instant, sleep};
 
-use crate::client::cut_off::confirmed_loss;
-use crate::client::session::Session;
 use crate::error::{CommandError, ErrorKind};
 use crate::output::Output;
 
 /// The limit for each request of a diagnosis.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a diagnosis waits for a leader while one may still be elected.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const LOCAL_READS: &str = "`skein get --local` still reads";
+
+/// The servers that a command knows.
+pub trait Servers: Sync {
+    /// The client for all of them.
+    fn store(&self) -> &Client;
+    /// Their client addresses.
+    fn endpoints(&self) -> &[String];
+    /// A client for one address, with the command's credentials.
+    fn client_for(&self, endpoint: &str) -> Result<Client, CommandError>;
+}
 
 /// The state of the store after a call has failed.
 #[derive(Debug)]
@@ -46,28 +55,32 @@ pub async fn explain(store: &Client, error: &mut CommandError) -> bool {
 }
 
 /// Like [`explain`], but also tells the servers that are cut off from those that are down.
-pub async fn explain_in(session: &Session, error: &mut CommandError) -> bool {
-    explain_with(session.store(), Some(session), error).await
+pub async fn explain_in(servers: &dyn Servers, error: &mut CommandError) -> bool {
+    explain_with(servers.store(), Some(servers), error).await
 }
 
-async fn explain_with(store: &Client, session: Option<&Session>, error: &mut CommandError) -> bool {
+async fn explain_with(
+    store: &Client,
+    servers: Option<&dyn Servers>,
+    error: &mut CommandError,
+) -> bool {
     if !matches!(
         error.kind,
         ErrorKind::Unreachable | ErrorKind::OutcomeUnknown
     ) {
         return false;
     }
-    let diagnosis = Box::pin(diagnose(store, session)).await;
+    let diagnosis = Box::pin(diagnose(store, servers)).await;
     error.message = diagnosis.describe(error);
     matches!(diagnosis, Diagnosis::Unreachable)
 }
 
 /// Reports a lost quorum, for a command that succeeds without one.
-pub async fn note_loss(session: &Session, output: &mut Output<'_>) {
-    let Some(status) = status(session.store()).await else {
+pub async fn note_loss(servers: &dyn Servers, output: &mut Output<'_>) {
+    let Some(status) = status(servers.store()).await else {
         return;
     };
-    let loss = Box::pin(confirmed_loss(session, &status)).await;
+    let loss = Box::pin(confirmed_loss(servers, &status)).await;
     if let Some(loss) = loss.filter(QuorumLoss::lacks_majority) {
         output.note(&summary(&loss));
     }
@@ -89,12 +102,53 @@ pub fn loss_in(status: &StatusResponse) -> Option<QuorumLoss> {
     (!status.has_quorum && loss != QuorumLoss::default()).then_some(loss)
 }
 
+/// Like [`loss_in`], but first asks every endpoint, and each voter that seems to be down.
+/// A server without a quorum cannot know which of them are only cut off from it.
+pub async fn confirmed_loss(servers: &dyn Servers, status: &StatusResponse) -> Option<QuorumLoss> {
+    let mut loss = loss_in(status)?;
+    let is_lost = |it: &&NodeStatus| it.state() == ConfigState::Down && it.role() != Role::Agent;
+    let lost = Vec::from_iter(status.nodes.iter().filter(is_lost));
+    if lost.is_empty() {
+        return Some(loss);
+    }
+    let known = servers.endpoints();
+    let advertised = lost
+        .iter()
+        .filter_map(|it| Some(&it.addresses.as_ref()?.client));
+    let further = advertised.filter(|it| !known.iter().any(|known| known.ends_with(it.as_str())));
+    let asked = known.iter().chain(further).map(|it| ask(servers, it));
+    for response in join_all(asked).await.into_iter().flatten() {
+        // Another node, or one of another mesh, may have taken the address.
+        let is_sender = |node: &NodeStatus| {
+            let is_same = |it: &NodeStatus| it.id == node.id && it.state() != ConfigState::Down;
+            node.name == response.answered_by && response.nodes.iter().any(is_same)
+        };
+        if response.mesh_id == status.mesh_id && lost.iter().any(|it| is_sender(it)) {
+            loss.mark_cut_off(
+                &status.answered_by,
+                &response.answered_by,
+                response.has_quorum,
+            );
+        }
+    }
+    Some(loss)
+}
+
+async fn ask(servers: &dyn Servers, endpoint: &str) -> Option<StatusResponse> {
+    let client = servers.client_for(endpoint).ok()?;
+    // A call would retry a refused connection until its deadline.
+    if Box::pin(reach(&client, REQUEST_TIMEOUT)).await == Reach::Unreachable {
+        return None;
+    }
+    Box::pin(status(&client)).await
+}
+
 /// The cause and the remedies, on one line.
 pub fn summary(loss: &QuorumLoss) -> String {
     format!("{loss}; {}; {LOCAL_READS}", loss.remedy())
 }
 
-async fn diagnose(store: &Client, session: Option<&Session>) -> Diagnosis {
+async fn diagnose(store: &Client, servers: Option<&dyn Servers>) -> Diagnosis {
     let deadline = Instant::now() + ELECTION_WAIT;
     let mut leaderless = None;
     loop {
@@ -111,8 +165,8 @@ async fn diagnose(store: &Client, session: Option<&Session>) -> Diagnosis {
             Some(status) if status.has_quorum => return Diagnosis::Responding,
             Some(status) => match loss_in(&status) {
                 Some(loss) if loss.lacks_majority() => {
-                    let confirmed = match session {
-                        Some(session) => confirmed_loss(session, &status).await,
+                    let confirmed = match servers {
+                        Some(servers) => confirmed_loss(servers, &status).await,
                         None => None,
                     };
                     return Diagnosis::NoQuorum(confirmed.unwrap_or(loss));

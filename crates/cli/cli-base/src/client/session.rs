@@ -155,6 +155,20 @@ pub fn block_on(
     done
 }
 
+impl quorum::Servers for Session {
+    fn store(&self) -> &Client {
+        self.store()
+    }
+
+    fn endpoints(&self) -> &[String] {
+        self.endpoints()
+    }
+
+    fn client_for(&self, endpoint: &str) -> Result<Client, CommandError> {
+        self.client_for(endpoint)
+    }
+}
+
 impl Session {
     /// Creates a session from `options`, completed by the login or data directory that they select.
     async fn resolve(options: &Options) -> Result<Self, CommandError> {
