@@ -33,6 +33,14 @@ const THIRD_PARTY: &[&str] = &[
     "oidc/flow.rs finish",
 ];
 
+/// The demo's smoke checks, which are tests of what a user sees.
+const TESTS_OF_OUTPUT: &[&str] = &[
+    // The page of the demo's shop has no fields.
+    "cli-demo/src/services/smoke.rs run",
+    // It shows the user a row of the printed table.
+    "cli-demo/src/smoke.rs refuse_typo",
+];
+
 /// Functions that still read Skein's own text. Remove entries, and add none.
 const REMAINING: &[&str] = &[
     // These errors have their problem and their remedy in one string.
@@ -42,24 +50,14 @@ const REMAINING: &[&str] = &[
     "status/handle.rs refused",
     "doctor/facts.rs new",
     "doctor/instances.rs hosts",
-    // The leader sends the diagnostics of a refused config as lines of text.
-    "cli-base/src/error.rs from",
+    // Many refusals have no resource and field, and no warning has the resource that caused it.
     "documents/positions.rs add",
-    "plugin/remove.rs explain_use",
     // A roll-out stores its findings as sentences.
     "history/redaction.rs redact",
-    // A diagnostic has no kind.
+    // A diagnostic does not have the input that it quotes.
     "proxy-syntax/src/root_cause.rs foreign_line",
-    // An endpoint that failed, and a node without a report, have only a sentence.
-    "store-client/src/error.rs unavailable",
-    "render/endpoints.rs usable_endpoints",
-    // A replay's outcome and a graph's edge have only a label.
-    "replay/call.rs receive",
+    // The id of a row is a digest of its labels, and 0.6 must compute the same one.
     "report/impact.rs id",
-    "proxy-inspect/src/graph.rs is_side_call",
-    // The demo checks the output of its programs, as a user would.
-    "cli-demo/src/services/smoke.rs run",
-    "cli-demo/src/smoke.rs refuse_typo",
 ];
 
 const SEARCHES: &str = "contains ends_with find rfind rsplit rsplit_once rsplitn split \
@@ -314,7 +312,7 @@ fn no_code_decides_by_the_text_of_a_message() {
     files.retain(|it| !it.path.ends_with("/fuzz.rs"));
     files.retain(|file| !MODULES.iter().any(|it| file.path.ends_with(it)));
     let found = readers(&files);
-    let listed = [THIRD_PARTY, REMAINING].concat();
+    let listed = [THIRD_PARTY, TESTS_OF_OUTPUT, REMAINING].concat();
     let new = found
         .iter()
         .filter(|reader| !listed.iter().any(|it| reader.ends_with(it)));

@@ -7,6 +7,7 @@
 //! Everything else in this crate is internal, and may change in any release.
 
 pub mod errors;
+pub mod refusal;
 pub mod search;
 pub mod verdict;
 pub mod write_id;

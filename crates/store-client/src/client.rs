@@ -20,7 +20,7 @@ use crate::channel::CallChannel;
 use crate::credentials::{Authenticator, Credentials};
 use crate::endpoint::Endpoint;
 use crate::endpoint_set::EndpointSet;
-use crate::error::{ClientError, Tried, is_retryable_read, reason, timeout_reason};
+use crate::error::{ClientError, Tried, is_retryable_read, timeout_reason};
 use crate::identity::Refreshes;
 use crate::selection::{CallKind, Selection};
 
@@ -187,7 +187,7 @@ impl Client {
                     selection.fail(index, timed_out());
                 }
                 Ok(Err(status)) if is_retryable_read(&status) => {
-                    selection.fail(index, reason(&status));
+                    selection.fail_with(index, &status);
                 }
                 Ok(result) => {
                     self.record_response(&selection, index);

@@ -4,6 +4,7 @@ use control_api::change::proposals_client::ProposalsClient;
 use control_api::change::{ApplyRequest, ChangeOptions, SubmitRequest};
 use control_api::v1::Document;
 use control_api::{MESSAGE_BYTES_MAX, REFUSAL_PREFIX};
+use store_api::refusal::ConfigDiagnostic;
 
 use crate::channel::CallChannel;
 use crate::client::Client;
@@ -104,6 +105,7 @@ fn refused(cause: &str) -> ClientError {
     ClientError::Refused {
         message: format!("{REFUSAL_PREFIX}{cause}"),
         must_wait: false,
+        diagnostics: ConfigDiagnostic::lines(cause),
     }
 }
 

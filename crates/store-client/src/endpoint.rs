@@ -123,6 +123,15 @@ impl Endpoint {
         Tried {
             endpoint: self.address.clone(),
             reason,
+            refusal: None,
+        }
+    }
+
+    /// Like [`Self::tried`], for a call that ended with `status`.
+    pub(crate) fn failed(&self, status: &tonic::Status) -> Tried {
+        Tried {
+            refusal: store_api::verdict::reason_of(status),
+            ..self.tried(crate::error::reason(status))
         }
     }
 

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use model::reason::Reason;
+use store_api::refusal::{ConfigDiagnostic, diagnostics_of};
 use store_api::verdict::{self, Proposed};
 use tonic::{Code, Status};
 
@@ -14,6 +15,8 @@ pub struct Tried {
     pub endpoint: String,
     /// Why the attempt failed.
     pub reason: String,
+    /// Skein's reason, if the server refused the call and gave one.
+    pub refusal: Option<Reason>,
 }
 
 impl fmt::Display for Tried {
@@ -32,6 +35,8 @@ pub enum ClientError {
         message: String,
         /// Whether the same change can be sent again once the active roll-out has ended.
         must_wait: bool,
+        /// Each problem in the message.
+        diagnostics: Vec<ConfigDiagnostic>,
     },
     /// The requested object does not exist.
     #[error("{message}")]
@@ -82,12 +87,9 @@ pub enum ClientError {
 /// Has no remedy, because that depends on the state of the servers: see [`crate::outage::reach`].
 fn unavailable(tried: &[Tried]) -> String {
     // The endpoints are fine then, and this message has its own remedy.
-    let importing = tried.iter().find_map(|it| {
-        let reason = it.reason.strip_prefix("skein: ")?;
-        reason.starts_with("an import from etcd").then_some(reason)
-    });
-    if let Some(reason) = importing {
-        return reason.to_owned();
+    let is_importing = |it: &&Tried| it.refusal == Some(Reason::Importing);
+    if let Some(importing) = tried.iter().find(is_importing) {
+        return importing.reason.trim_start_matches("skein: ").to_owned();
     }
     format!("no endpoint is available: {}", list(tried))
 }
@@ -105,13 +107,10 @@ impl ClientError {
     pub(crate) fn from_status(status: &Status) -> Self {
         let message = status.message().to_owned();
         match (verdict::reason_of(status), status.code()) {
-            (Some(Reason::InvalidConfig), _) => Self::Refused {
+            (Some(reason @ (Reason::InvalidConfig | Reason::RolloutActive)), _) => Self::Refused {
                 message,
-                must_wait: false,
-            },
-            (Some(Reason::RolloutActive), _) => Self::Refused {
-                message,
-                must_wait: true,
+                must_wait: reason == Reason::RolloutActive,
+                diagnostics: diagnostics_of(status),
             },
             (_, Code::NotFound) => Self::NotFound { message },
             (reason, code) => Self::Answered {
@@ -215,5 +214,29 @@ pub(crate) fn reason(status: &Status) -> String {
         format!("{:?}", status.code())
     } else {
         innermost
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_import_is_recognized_by_its_reason_and_not_by_its_text() {
+        let shown = |reason: &str, refusal| {
+            unavailable(&[Tried {
+                endpoint: "a:1".into(),
+                reason: reason.into(),
+                refusal,
+            }])
+        };
+        assert_eq!(
+            shown("skein: reworded", Some(Reason::Importing)),
+            "reworded"
+        );
+        assert_eq!(
+            shown("skein: an import from etcd", None),
+            "no endpoint is available: a:1: skein: an import from etcd"
+        );
     }
 }

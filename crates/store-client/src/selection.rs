@@ -7,11 +7,14 @@
 
 use std::time::Duration;
 
+use model::reason::Reason;
+use store_api::verdict::reason_of;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
+use tonic::Status;
 
 use crate::endpoint_set::EndpointSet;
-use crate::error::{Tried, timeout_reason};
+use crate::error::{self, Tried, timeout_reason};
 use crate::identity::Refreshes;
 use crate::probe::{Health, probe};
 
@@ -44,6 +47,8 @@ struct Candidate {
     /// The index among the client's endpoints.
     index: usize,
     state: State,
+    /// The server's reason, if it refused the call.
+    refusal: Option<Reason>,
 }
 
 /// The result of a probe of the candidate at `position`.
@@ -87,6 +92,7 @@ impl<'a> Selection<'a> {
         let unprobed = |index| Candidate {
             index,
             state: State::Unprobed,
+            refusal: None,
         };
         let mut candidates: Vec<_> = endpoints.order().map(unprobed).collect();
         if endpoints.get(candidates[0].index).is_verified() {
@@ -114,7 +120,7 @@ impl<'a> Selection<'a> {
             }
             match self.step(Instant::now()) {
                 Step::Use(position) => {
-                    let Candidate { index, state } = &self.candidates[position];
+                    let Candidate { index, state, .. } = &self.candidates[position];
                     if matches!(state, State::NoQuorum(_)) {
                         // No endpoint is better, so the next call need not search again.
                         self.endpoints.get(*index).set_verified(true);
@@ -156,6 +162,14 @@ impl<'a> Selection<'a> {
         }
     }
 
+    /// Like [`Self::fail`], for a call that ended with `status`.
+    pub(crate) fn fail_with(&mut self, index: usize, status: &Status) {
+        self.fail(index, error::reason(status));
+        if let Some(candidate) = self.candidates.iter_mut().find(|it| it.index == index) {
+            candidate.refusal = reason_of(status);
+        }
+    }
+
     /// How many endpoints have not failed.
     pub(crate) fn remaining(&self) -> usize {
         let usable = |candidate: &&Candidate| !matches!(candidate.state, State::Failed(_));
@@ -180,7 +194,10 @@ impl<'a> Selection<'a> {
             State::Probing(since) => timeout_reason(since.elapsed()),
             State::NoQuorum(reason) | State::Failed(reason) => reason.clone(),
         };
-        Some(self.endpoints.get(candidate.index).tried(reason))
+        Some(Tried {
+            refusal: candidate.refusal,
+            ..self.endpoints.get(candidate.index).tried(reason)
+        })
     }
 
     fn step(&mut self, now: Instant) -> Step {

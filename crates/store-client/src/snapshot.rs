@@ -89,6 +89,10 @@ fn classify(endpoint: &str, status: &Status) -> ClientError {
 fn unavailable(endpoint: &str, reason: String) -> ClientError {
     let endpoint = endpoint.to_owned();
     ClientError::Unavailable {
-        tried: vec![Tried { endpoint, reason }],
+        tried: vec![Tried {
+            endpoint,
+            reason,
+            refusal: None,
+        }],
     }
 }

@@ -312,7 +312,7 @@ impl Watcher {
             }
             Ok(Err(status)) if is_retryable_read(&status) => {
                 endpoint.redial_if_leaderless(status.message());
-                Err(OpenError::TryNextEndpoint(endpoint.tried(reason(&status))))
+                Err(OpenError::TryNextEndpoint(endpoint.failed(&status)))
             }
             Ok(Err(status)) => Err(OpenError::Final(reason(&status))),
             Err(_elapsed) => Err(OpenError::TryNextEndpoint(

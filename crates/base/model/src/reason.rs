@@ -8,8 +8,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::legacy::{
-    VOTER_WARNING, is_last_instance_held, is_store_failure, is_unknown_method,
-    split_document_error, split_not_judged, split_remedy, warned_voter_problem,
+    VOTER_WARNING, is_last_instance_held, is_store_failure, is_unknown_method, is_unresponsive,
+    plugin_referrer, refusal_lines, split_document_error, split_not_judged, split_remedy,
+    warned_voter_problem,
 };
 
 /// Why a server refused a call, where the gRPC code is not specific enough.

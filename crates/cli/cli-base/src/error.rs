@@ -2,12 +2,12 @@
 
 use std::io;
 
-use control_api::REFUSAL_PREFIX;
 use mesh_identity::DirectoryError;
 use model::reason::Reason;
 use proxy_syntax::Diagnostic;
 use serde::Serialize;
 use store_api::errors;
+use store_api::refusal::ConfigDiagnostic;
 use store_client::{ClientError, WatchError};
 use tonic::Code;
 
@@ -108,6 +108,9 @@ pub struct DiagnosticLine {
     /// The 1-based column.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub column: Option<usize>,
+    /// The resource and the field, if the leader found that they refer to a missing resource.
+    #[serde(skip)]
+    pub referrer: Option<String>,
 }
 
 impl DiagnosticLine {
@@ -142,6 +145,16 @@ impl From<&Diagnostic> for DiagnosticLine {
             file: location.map(|location| location.file.to_string()),
             line: location.map(|location| location.line),
             column: location.map(|location| location.column),
+            referrer: None,
+        }
+    }
+}
+
+impl From<ConfigDiagnostic> for DiagnosticLine {
+    fn from(diagnostic: ConfigDiagnostic) -> Self {
+        Self {
+            referrer: diagnostic.referrer,
+            ..Self::from_text(diagnostic.text.trim())
         }
     }
 }
@@ -223,10 +236,8 @@ impl From<ClientError> for CommandError {
             }
         );
         let converted = match error {
-            ClientError::Refused { message, .. } => {
-                let text = message.strip_prefix(REFUSAL_PREFIX).unwrap_or(&message);
-                let lines = text.lines().map(str::trim);
-                Self::refused(lines.map(DiagnosticLine::from_text).collect())
+            ClientError::Refused { diagnostics, .. } => {
+                Self::refused(diagnostics.into_iter().map(DiagnosticLine::from).collect())
             }
             ClientError::NotFound { message } => Self::not_found(message),
             ClientError::OutcomeUnknown { .. } => Self::new(ErrorKind::OutcomeUnknown, message),
@@ -355,10 +366,11 @@ mod tests {
 
     #[test]
     fn a_refusal_has_one_diagnostic_per_line() {
-        let message = "skein: config refused: Listener edge: bind: bad; good\nCluster a: x: y; z";
+        let lines = "Listener edge: bind: bad; good\nCluster a: x: y; z";
         let error = CommandError::from(ClientError::Refused {
-            message: message.into(),
+            message: "reworded".into(),
             must_wait: false,
+            diagnostics: ConfigDiagnostic::lines(lines),
         });
         assert_eq!(error.kind, ErrorKind::Refused);
         let texts: Vec<_> = error
@@ -396,6 +408,7 @@ mod tests {
         let tried = |endpoint: &str| store_client::Tried {
             endpoint: endpoint.into(),
             reason: "connection refused".into(),
+            refusal: None,
         };
         let unavailable = ClientError::Unavailable {
             tried: vec![tried("a:1"), tried("b:2")],

@@ -244,6 +244,7 @@ fn warning(warning: change::ConfigWarning) -> DiagnosticLine {
         message: warning.message,
         remedy: warning.remedy,
         location: None,
+        is_unresolved: false,
     })
 }
 

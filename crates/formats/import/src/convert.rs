@@ -71,6 +71,7 @@ fn problems(outcome: &Result<Conversion, Vec<Diagnostic>>) -> Vec<Diagnostic> {
         message: finding.consequence.clone(),
         remedy: String::new(),
         location: Some(finding.location.clone()),
+        is_unresolved: false,
     };
     findings
         .filter(|it| it.impact.is_blocking())

@@ -174,6 +174,7 @@ fn error(message: &str) -> Diagnostic {
         message: message.to_owned(),
         remedy: String::new(),
         location: None,
+        is_unresolved: false,
     }
 }
 

@@ -197,6 +197,7 @@ impl Source {
                 message: problem.to_owned(),
                 remedy: remedy.to_owned(),
                 location,
+                is_unresolved: false,
             };
             self.error_bytes.set(self.error_bytes.get() + error.size());
             errors.push(error);

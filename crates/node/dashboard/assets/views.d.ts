@@ -337,6 +337,7 @@ export type Layer = "listener" | "virtual_host" | "route" | "cluster" | "endpoin
 export interface MissingNode {
   node: string;
   reason: string;
+  unresponsive?: boolean | null;
 }
 
 export interface NodeRow {

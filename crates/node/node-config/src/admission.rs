@@ -29,6 +29,7 @@ use proxy_config::migration::migrate;
 use proxy_config::resource::Spec;
 use proxy_config::{Change, ConfigSet, ResourceId, Validated, check_registration, newer_than};
 use proxy_syntax::Diagnostic;
+use store_api::refusal::ConfigDiagnostic;
 use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp};
 use store_server::{Admission, AdmissionError, Admitted, ChangeContext, KeyRules};
 use tokio::sync::watch;
@@ -472,18 +473,18 @@ fn reject_any(errors: &[Diagnostic]) -> Result<(), AdmissionError> {
 }
 
 fn refusal_for(errors: &[Diagnostic]) -> AdmissionError {
-    let mut lines: Vec<String> = errors
-        .iter()
-        .take(REPORTED_ERRORS_MAX)
-        .map(ToString::to_string)
-        .collect();
+    let line = |error: &Diagnostic| ConfigDiagnostic {
+        text: error.to_string(),
+        referrer: error
+            .is_unresolved
+            .then(|| format!("{}: {}", error.resource, error.path)),
+    };
+    let mut lines = Vec::from_iter(errors.iter().take(REPORTED_ERRORS_MAX).map(line));
     if errors.len() > REPORTED_ERRORS_MAX {
-        lines.push(format!(
-            "and {} more errors",
-            errors.len() - REPORTED_ERRORS_MAX
-        ));
+        let more = errors.len() - REPORTED_ERRORS_MAX;
+        lines.push(ConfigDiagnostic::new(format!("and {more} more errors")));
     }
-    refusal(&lines.join("\n"))
+    AdmissionError::listing(lines)
 }
 
 fn refusal(message: &str) -> AdmissionError {

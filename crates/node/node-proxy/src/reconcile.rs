@@ -397,6 +397,7 @@ impl Reconciler {
             message: format!("the compiler panicked on config revision {revision}"),
             remedy: "report the panic in the log; this node keeps its previous config".to_owned(),
             location: None,
+            is_unresolved: false,
         };
         tracing::error!(%revision, %error, "the config keeps its previous version");
         let mut active = previous.clone();

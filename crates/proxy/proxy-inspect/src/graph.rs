@@ -15,11 +15,6 @@ use proxy_config::filter::FilterConfig;
 use proxy_config::{Name, VirtualHost};
 use serde::{Deserialize, Serialize};
 
-/// How the label of an edge to a mirror starts.
-const MIRROR: &str = "mirror";
-/// How the label of an edge to a cluster that a filter calls starts.
-const CALLED_BY: &str = "called by";
-
 /// A graph whose edges follow the flow of requests.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Graph {
@@ -73,13 +68,9 @@ pub struct GraphEdge {
     pub to: String,
     /// A weight such as `90/100`, or another annotation; may be empty.
     pub label: String,
-}
-
-impl GraphEdge {
     /// Whether it stands for mirrored requests or a filter's calls, which are not the client's own.
-    pub fn is_side_call(&self) -> bool {
-        self.label.starts_with(MIRROR) || self.label.starts_with(CALLED_BY)
-    }
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_side_call: bool,
 }
 
 /// The graph of what one node runs.
@@ -148,7 +139,7 @@ impl Builder<'_> {
             let called = filter.kind.clusters().into_iter();
             for cluster in called.filter_map(|name| self.clusters.get(name)) {
                 let to = self.cluster(cluster);
-                self.edge(&from, &to, format!("{CALLED_BY} {}", filter.id.name));
+                self.side_call(&from, &to, format!("called by {}", filter.id.name));
             }
         }
     }
@@ -158,6 +149,16 @@ impl Builder<'_> {
             from: from.to_owned(),
             to: to.to_owned(),
             label,
+            is_side_call: false,
+        });
+    }
+
+    fn side_call(&mut self, from: &str, to: &str, label: String) {
+        self.graph.edges.push(GraphEdge {
+            from: from.to_owned(),
+            to: to.to_owned(),
+            label,
+            is_side_call: true,
         });
     }
 
@@ -247,8 +248,8 @@ impl Builder<'_> {
                 }
                 for mirror in &route.mirror {
                     let cluster = self.cluster(&mirror.cluster);
-                    let label = format!("{MIRROR} {} %", mirror.percent);
-                    self.edge(&route_id, &cluster, label);
+                    let label = format!("mirror {} %", mirror.percent);
+                    self.side_call(&route_id, &cluster, label);
                 }
             }
         }

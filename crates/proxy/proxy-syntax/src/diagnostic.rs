@@ -44,6 +44,9 @@ pub struct Diagnostic {
     /// The position in the input, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub location: Option<Location>,
+    /// Whether the field refers to a resource that does not exist.
+    #[serde(skip)]
+    pub is_unresolved: bool,
 }
 
 impl Diagnostic {
@@ -61,6 +64,7 @@ impl Diagnostic {
             message: message.to_owned(),
             remedy: remedy.to_owned(),
             location: None,
+            is_unresolved: false,
         }
     }
 

@@ -777,6 +777,9 @@ pub struct Failure {
     /// The error's `skein-refusal` metadata, or empty.
     #[prost(string, tag = "6")]
     pub reason: ::prost::alloc::string::String,
+    /// The error's `skein-diagnostics-bin` metadata, or empty.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub diagnostics: ::prost::bytes::Bytes,
 }
 /// Nested message and enum types in `Failure`.
 pub mod failure {
@@ -822,6 +825,24 @@ pub mod failure {
             }
         }
     }
+}
+/// The metadata `skein-diagnostics-bin` of a refused config.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Diagnostics {
+    #[prost(message, repeated, tag = "1")]
+    pub list: ::prost::alloc::vec::Vec<Diagnostic>,
+}
+/// One problem of a refused config.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Diagnostic {
+    /// Its text, as a range of bytes in the error's message.
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+    /// The resource and the field, if they refer to a resource that would not exist.
+    #[prost(string, optional, tag = "3")]
+    pub referrer: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadIndexRequest {}

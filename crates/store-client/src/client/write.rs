@@ -131,9 +131,9 @@ impl<'a> Write<'a> {
                         client.record_response(&selection, index);
                         return Err(error);
                     }
-                    Next::Skip => selection.fail(index, reason(&status)),
+                    Next::Skip => selection.fail_with(index, &status),
                     Next::Retry => {
-                        selection.fail(index, reason(&status));
+                        selection.fail_with(index, &status);
                         is_retrying = true;
                         break;
                     }

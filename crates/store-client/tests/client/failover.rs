@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use store_api::errors;
 use store_api::etcdserverpb::{PutRequest, RangeRequest};
+use store_api::refusal::ConfigDiagnostic;
 use store_api::verdict::{CONFIG_REFUSED, Proposed};
 use store_client::{Client, ClientError, ClientOptions};
 use tokio::time::timeout;
@@ -160,7 +161,10 @@ async fn an_admission_error_is_final_and_keeps_its_message() {
         error,
         ClientError::Refused {
             message,
-            must_wait: false
+            must_wait: false,
+            diagnostics: vec![ConfigDiagnostic::new(
+                "Cluster/web: endpoints: empty; add one"
+            )],
         }
     );
     assert_eq!(other.calls(), 0);

@@ -90,6 +90,22 @@ pub fn warned_voter_problem<'a>(
     warnings.find_map(|(subject, text)| (subject == VOTER_WARNING).then_some(text))
 }
 
+/// Whether a node without a report was asked for it, and did not respond.
+pub fn is_unresponsive(reason: &str) -> bool {
+    reason.starts_with("did not respond")
+}
+
+/// The diagnostics in the message of a refused config.
+pub fn refusal_lines(message: &str) -> impl Iterator<Item = &str> {
+    let text = message.strip_prefix("skein: config refused: ");
+    text.unwrap_or(message).lines()
+}
+
+/// The resource and the field of a diagnostic about a Plugin that does not exist.
+pub fn plugin_referrer(diagnostic: &str) -> Option<&str> {
+    Some(diagnostic.split_once(": there is no Plugin")?.0)
+}
+
 /// Separates a problem from its remedy.
 pub fn split_remedy(text: &str) -> Explanation {
     Explanation::from_sentence(text)

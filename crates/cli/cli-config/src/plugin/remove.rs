@@ -51,9 +51,9 @@ impl MeshCommand for Remove {
 /// The leader reports each reference as unresolved, as it would be after the removal. Only its
 /// position helps here.
 fn explain_use(id: &ResourceId, mut error: CommandError) -> CommandError {
-    for DiagnosticLine { text, .. } in &mut error.diagnostics {
-        if let Some(end) = text.find(": there is no Plugin") {
-            text.truncate(end);
+    for DiagnosticLine { text, referrer, .. } in &mut error.diagnostics {
+        if let Some(referrer) = referrer {
+            text.clone_from(referrer);
             error.message = format!("{id} is in use; remove these filters first");
         }
     }

@@ -59,14 +59,22 @@ async fn change_settings(shop: &Shop, steps: &mut Steps<'_, '_>) -> Result<(), C
     until_discounted(shop, step, steps).await?;
 
     write("half")?;
-    match shop.client(&["apply", "-f", &file, "--rollout"]).await {
-        Err(text) if text.contains("reverted") => {}
+    let roll_out = ["apply", "-f", &file, "--rollout", "-o", "json"];
+    match shop.client(&roll_out).await {
+        Err(text) if is_reverted(&text) => {}
         Ok(text) | Err(text) => {
             let message = format!("settings that crash catalog were not reverted: {text}");
             return Err(CommandError::failed(message));
         }
     }
     until_discounted(shop, "settings that crash catalog are reverted", steps).await
+}
+
+/// Whether a command with `-o json` failed with the reason `reverted`. Its error is the last line.
+fn is_reverted(stderr: &str) -> bool {
+    let last = stderr.lines().next_back().unwrap_or_default();
+    serde_json::from_str::<serde_json::Value>(last)
+        .is_ok_and(|it| it["error"]["reason"] == "reverted")
 }
 
 /// Waits until each of catalog's instances has responded with the new discount.

@@ -206,7 +206,7 @@ fn skipped(view: &Instances) -> Vec<String> {
     }
     let mut lines = Vec::new();
     // Only the node itself knows of its workers, and of instances whose registration has expired.
-    for MissingNode { node, reason } in &view.origin.missing {
+    for MissingNode { node, reason, .. } in &view.origin.missing {
         others.retain(|(other, _), _| *other != node);
         lines.push(format!(
             "no instance on {node} can be restarted: the node {reason}; repeat the command once it \

@@ -33,13 +33,10 @@ pub(super) async fn view(session: &Session) -> Result<Bytes, ClientError> {
     let others = Vec::from_iter(members.iter().filter(|it| it.name != first.server));
     let reports = join_all(others.iter().map(|it| usage_of(session, it, is_nearby))).await;
     let (mut servers, mut missing) = (vec![watchers(&first)], Vec::new());
-    for (member, report) in others.iter().zip(reports) {
+    for report in reports {
         match report {
             Ok(usage) => servers.push(watchers(&usage)),
-            Err(reason) => missing.push(MissingNode {
-                node: member.name.clone(),
-                reason,
-            }),
+            Err(node) => missing.push(node),
         }
     }
     let origin = Origin {
@@ -72,25 +69,34 @@ async fn usage(store: &Client) -> Result<UsageResponse, ClientError> {
     .await
 }
 
-/// The error is worded to follow the server's name.
 async fn usage_of(
     session: &Session,
     member: &Member,
     is_nearby: bool,
-) -> Result<UsageResponse, String> {
-    let address = address(member).ok_or("has no client address")?;
+) -> Result<UsageResponse, MissingNode> {
+    let missing = |reason: String| MissingNode {
+        node: member.name.clone(),
+        reason,
+        unresponsive: Some(false),
+    };
+    let address = address(member).ok_or_else(|| missing("has no client address".to_owned()))?;
     // From another machine or a tunnel, such an address would get the credentials to another store.
     let is_local = (address.parse::<HostPort>())
         .is_ok_and(|it| it.host().is_loopback() || it.host().is_wildcard());
     if is_local && !is_nearby {
-        return Err(format!("advertises only the local address {address}"));
+        return Err(missing(format!(
+            "advertises only the local address {address}"
+        )));
     }
-    let client =
-        (session.client_for(address)).map_err(|_| format!("has the invalid address {address}"))?;
+    let client = (session.client_for(address))
+        .map_err(|_| missing(format!("has the invalid address {address}")))?;
     let result = usage(&client.with_deadline(SERVER_TIMEOUT)).await;
     result.map_err(|error| match error {
-        ClientError::Unavailable { .. } => format!("did not respond at {address}"),
-        other => format!("returned an error ({other})"),
+        ClientError::Unavailable { .. } => MissingNode {
+            unresponsive: Some(true),
+            ..missing(format!("did not respond at {address}"))
+        },
+        other => missing(format!("returned an error ({other})")),
     })
 }
 

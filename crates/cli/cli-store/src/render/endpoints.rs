@@ -87,7 +87,7 @@ fn usable_endpoints(view: Endpoints) -> Result<Vec<Endpoint>, CommandError> {
     // With a `nodes` selector, the list may have had to come from that node.
     let mut missing = view.origin.missing.iter();
     if view.endpoints.is_empty()
-        && let Some(silent) = missing.find(|it| it.reason.starts_with("did not respond"))
+        && let Some(silent) = missing.find(|it| it.is_unresponsive())
     {
         let message = format!("node {} {}", silent.node, silent.reason);
         return Err(CommandError::failed(message));
@@ -167,6 +167,12 @@ mod tests {
         assert!(list(json!({ "omitted": 1 })).is_err());
         assert!(list(without("did not respond in time")).is_err());
         assert!(list(without("is down")).is_ok());
+        // Only 0.6 sends the text alone.
+        for (reason, unresponsive) in [("reworded", true), ("did not respond in time", false)] {
+            let node = json!({ "reason": reason, "unresponsive": unresponsive });
+            let listed = list(json!({ "origin": { "missing": [node] } }));
+            assert_eq!(listed.is_err(), unresponsive);
+        }
     }
 
     #[test]

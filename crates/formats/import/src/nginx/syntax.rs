@@ -133,6 +133,7 @@ pub(super) fn invalid(at: &Location, message: impl Into<String>, remedy: &str) -
         message: message.into(),
         remedy: remedy.to_owned(),
         location: Some(at.clone()),
+        is_unresolved: false,
     }]
 }
 

@@ -51,6 +51,17 @@ pub struct MissingNode {
     pub node: String,
     /// Why the report is missing, as words that follow the name, such as `is down`.
     pub reason: String,
+    /// Whether it counts as live, but did not respond. Version 0.6 does not send this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unresponsive: Option<bool>,
+}
+
+impl MissingNode {
+    /// Whether it counts as live, but did not respond.
+    pub fn is_unresponsive(&self) -> bool {
+        self.unresponsive
+            .unwrap_or_else(|| model::reason::is_unresponsive(&self.reason))
+    }
 }
 
 /// Traffic over the last few seconds. A TCP connection or UDP session counts as one request.

@@ -144,7 +144,7 @@ impl Structure {
         else {
             return;
         };
-        let is_measured = !edge.is_side_call();
+        let is_measured = !edge.is_side_call;
         let index = *self.by_ends.entry((from, to)).or_insert(self.links.len());
         if index == self.links.len() {
             self.links.push(Link {

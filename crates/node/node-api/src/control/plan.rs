@@ -13,7 +13,7 @@ use node_trust::secrets::seal::prepare_secret;
 use node_trust::secrets::values::{assume_unchanged, keep_unchanged};
 use proxy_config::{Kind, Resource, ResourceId, parse_value};
 use proxy_syntax::expansion::ExpansionLimit;
-use store_api::verdict::with_reason;
+use store_api::refusal::{ConfigDiagnostic, config_refused};
 use store_mvcc::{
     Caller, Compare, CompareResult, CompareTarget, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp,
 };
@@ -22,8 +22,11 @@ use tonic::Status;
 use crate::control::verdict::Acceptance;
 
 pub(super) fn refused(message: &str) -> Status {
-    let message = format!("{}{message}", control_api::REFUSAL_PREFIX);
-    with_reason(Reason::InvalidConfig, Status::invalid_argument(message))
+    refused_for(&ConfigDiagnostic::lines(message))
+}
+
+pub(super) fn refused_for(diagnostics: &[ConfigDiagnostic]) -> Status {
+    config_refused(Reason::InvalidConfig, diagnostics, usize::MAX)
 }
 
 /// The requested state of each resource, by key; `None` deletes it.

@@ -128,5 +128,6 @@ fn summary(message: String, remedy: &str) -> Diagnostic {
         message,
         remedy: remedy.to_owned(),
         location: None,
+        is_unresolved: false,
     }
 }

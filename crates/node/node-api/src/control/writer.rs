@@ -20,7 +20,7 @@ use store_server::{LeaderDeadline, StoreServer, WriteOutcome, caller_of, write_i
 use tonic::{Request, Status};
 
 use crate::control::assessor::{Assessed, Assessor, Candidate};
-use crate::control::plan::{Plan, refused};
+use crate::control::plan::{Plan, refused, refused_for};
 
 /// How often a change is planned when its resources are modified concurrently.
 const ATTEMPTS_MAX: usize = 5;
@@ -323,7 +323,7 @@ impl ConfigWriter<'_> {
         let admission = Arc::clone(self.admission);
         let check = move || admission.dry_run(&image, command, &request);
         let validated = match tokio::task::spawn_blocking(check).await {
-            Ok(result) => result.map_err(|refusal| refused(&refusal.message)),
+            Ok(result) => result.map_err(|refusal| refused_for(&refusal.diagnostics)),
             Err(join_error) => Err(Status::internal(format!(
                 "skein: config validation failed unexpectedly: {join_error}"
             ))),

@@ -52,7 +52,10 @@ impl Overtaking<'_> {
                      (`skein rollout status --watch`), then try again"
                 )
             };
-            Err(AdmissionError { message, must_wait })
+            Err(AdmissionError {
+                must_wait,
+                ..AdmissionError::new(message)
+            })
         };
         if self.overlaps(&access.keys_of(version)) {
             return match access.check_steer(version) {

@@ -236,5 +236,6 @@ fn diagnostic(resource: impl ToString, path: &str, error: Explanation) -> Diagno
         message: error.cause,
         remedy: error.remedy,
         location: None,
+        is_unresolved: false,
     }
 }

@@ -2,7 +2,7 @@
 
 pub(super) mod impact;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +43,8 @@ pub struct Fetched {
     pub round_trips: BTreeMap<NodeName, RoundTrip>,
     /// The nodes without a report, each with a reason that can follow its name, such as "is down".
     pub missing: BTreeMap<NodeName, String>,
+    /// Those of them that were called, and did not respond.
+    pub unresponsive: BTreeSet<NodeName>,
 }
 
 /// The timing of one call.
@@ -141,6 +143,7 @@ impl Reporters {
         for fetched in join_all(calls).await {
             all.reports.extend(fetched.reports);
             all.missing.extend(fetched.missing);
+            all.unresponsive.extend(fetched.unresponsive);
         }
         all
     }
@@ -260,7 +263,12 @@ impl Reporters {
                     fetched.round_trips.insert(name.clone(), round_trip);
                     fetched.reports.insert(name, report);
                 }
-                Err(error) => drop(fetched.missing.insert(name, error.to_string())),
+                Err(error) => {
+                    if matches!(error, FetchError::Timeout | FetchError::Call(_)) {
+                        fetched.unresponsive.insert(name.clone());
+                    }
+                    fetched.missing.insert(name, error.to_string());
+                }
             }
         }
         if !request.timeline || self.info.is_agent() {

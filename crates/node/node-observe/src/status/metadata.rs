@@ -105,6 +105,7 @@ pub(crate) fn explanation(diagnostic: &Diagnostic) -> Explanation {
             message: message.to_owned(),
             remedy: String::new(),
             location: None,
+            is_unresolved: false,
         };
         // This escapes control characters.
         part.to_string()

@@ -96,6 +96,7 @@ impl Context {
         let missing = fetched.missing.iter().map(|(node, reason)| MissingNode {
             node: node.to_string(),
             reason: reason.clone(),
+            unresponsive: Some(fetched.unresponsive.contains(node)),
         });
         Origin {
             missing: missing.collect(),

@@ -73,6 +73,7 @@ impl<'a> Team<'a> {
         Fetched {
             reports: reports.collect(),
             missing: fetched.missing.clone(),
+            unresponsive: fetched.unresponsive.clone(),
             ..Fetched::default()
         }
     }
@@ -94,6 +95,7 @@ impl<'a> Team<'a> {
         origin.missing.extend(cut.map(|(node, _)| MissingNode {
             node: node.to_string(),
             reason: "has older failures, which only an administrator can list".to_owned(),
+            unresponsive: Some(false),
         }));
         errors::build(origin, &visible, parameters)
     }

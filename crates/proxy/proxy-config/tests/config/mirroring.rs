@@ -79,14 +79,14 @@ fn mirrors_are_explained_and_graphed() {
         .edges
         .iter()
         .filter(|edge| edge.from == "route:default/shop/0")
-        .map(|edge| (&*edge.to, &*edge.label))
+        .map(|edge| (&*edge.to, &*edge.label, edge.is_side_call))
         .collect();
     assert_eq!(
         labels,
         [
-            ("cluster:default/a", ""),
-            ("cluster:default/b", "mirror 0.5 %"),
-            ("cluster:default/c", "mirror 100 %")
+            ("cluster:default/a", "", false),
+            ("cluster:default/b", "mirror 0.5 %", true),
+            ("cluster:default/c", "mirror 100 %", true)
         ]
     );
     let resource = parse_documents(

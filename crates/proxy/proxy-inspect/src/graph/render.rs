@@ -49,7 +49,10 @@ impl Graph {
             let label = describe(node);
             let _ = writeln!(out, "  {} [label={}];", dot(&node.id), dot(&label));
         }
-        for GraphEdge { from, to, label } in &self.edges {
+        for GraphEdge {
+            from, to, label, ..
+        } in &self.edges
+        {
             let _ = writeln!(
                 out,
                 "  {} -> {} [label={}];",

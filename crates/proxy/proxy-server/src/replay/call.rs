@@ -95,7 +95,7 @@ pub(super) fn receive<'a>(trace: &mut Trace<'a>, call: &Call) -> Result<End<'a>,
     if decision.is_allowed {
         return Ok(End::Deliver(service, called));
     }
-    let resource = decision.reason.as_str().split([':', ' ']).next();
+    let resource = decision.reason.resource();
     let text = format!("denied by {}", resource.unwrap_or_default());
     Err(Failure::new(Outcome::ClientError, Scope::Request, text))
 }

@@ -11,6 +11,7 @@ use model::reason::Reason;
 use model::{ConfigRevision, MeshId, NodeId};
 use parking_lot::Mutex;
 use rpc::{Channel, ChannelSettings};
+use store_api::refusal::with_encoded_diagnostics;
 use store_api::skeinpb::change_members_request::Change;
 use store_api::skeinpb::failure;
 use store_api::skeinpb::forward_client::ForwardClient;
@@ -292,6 +293,7 @@ fn write_error(failure: &pb::Failure) -> WriteError {
 pub(crate) fn status_of(failure: &pb::Failure) -> Status {
     let code = i32::try_from(failure.code).map_or(Code::Unknown, Code::from_i32);
     let status = Status::new(code, failure.message.clone());
+    let status = with_encoded_diagnostics(&failure.diagnostics, status);
     match Reason::decode(&failure.reason, &failure.message) {
         Some(reason) => with_reason(reason, status),
         None => status,

@@ -11,6 +11,7 @@ use model::MeshId;
 use prost::Message;
 use rpc::MessageLimits;
 use store_api::errors;
+use store_api::refusal::encoded_diagnostics;
 use store_api::skeinpb as pb;
 use store_api::skeinpb::failure;
 use store_api::skeinpb::forward_server::{Forward, ForwardServer};
@@ -307,6 +308,7 @@ fn failure(status: &Status, proposed: failure::Proposed) -> pb::Failure {
         leader_id: 0,
         leader_peer_addr: String::new(),
         reason: reason_code(status).to_owned(),
+        diagnostics: encoded_diagnostics(status),
     }
 }
 
@@ -340,6 +342,7 @@ fn not_leader(leader: Option<Leader>) -> pb::Failure {
 #[cfg(test)]
 mod tests {
     use model::reason::Reason;
+    use store_api::refusal::{ConfigDiagnostic, config_refused, diagnostics_of};
     use store_api::verdict::with_reason;
     use store_api::write_id;
     use store_mvcc::CommandError;
@@ -369,6 +372,17 @@ mod tests {
             assert_eq!(reason_code(&status), reason.code());
         }
         assert!(forward(unavailable()).is_none());
+    }
+
+    #[test]
+    fn the_diagnostics_of_a_refused_config_reach_the_follower() {
+        let sent = [ConfigDiagnostic {
+            text: "reworded".to_owned(),
+            referrer: Some("VirtualHost/a: filters[0]".to_owned()),
+        }];
+        let status = config_refused(Reason::InvalidConfig, &sent, usize::MAX);
+        let forwarded = at_follower(failure_of(WriteError::Final(status))).unwrap();
+        assert_eq!(diagnostics_of(&forwarded), sent);
     }
 
     #[test]

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::reason::Reason;
-use store_api::verdict::{CONFIG_REFUSED, Proposed, with_reason};
+use store_api::refusal::{ConfigDiagnostic, config_refused};
+use store_api::verdict::Proposed;
 use store_mvcc::{Command, HistoryOp, Image};
 use tonic::{Extensions, Status};
 
@@ -103,30 +104,42 @@ pub struct AdmissionError {
     pub message: String,
     /// Whether the change can be sent again once the active roll-out has ended.
     pub must_wait: bool,
+    /// The lines of the message.
+    pub diagnostics: Vec<ConfigDiagnostic>,
 }
 
 impl AdmissionError {
     /// A rejection that waiting does not fix.
     pub fn new(message: String) -> Self {
         Self {
+            diagnostics: ConfigDiagnostic::lines(&message),
             message,
             must_wait: false,
         }
     }
 
+    /// Like [`Self::new`], with one line for each diagnostic.
+    pub fn listing(diagnostics: Vec<ConfigDiagnostic>) -> Self {
+        let lines = Vec::from_iter(diagnostics.iter().map(|it| it.text.as_str()));
+        Self {
+            message: lines.join("\n"),
+            must_wait: false,
+            diagnostics,
+        }
+    }
+
     /// The status that a client gets.
     pub(crate) fn to_status(&self) -> Status {
-        let mut text = format!("{CONFIG_REFUSED}: {}", self.message);
-        if text.len() > REJECTION_TEXT_MAX {
-            text.truncate(text.floor_char_boundary(REJECTION_TEXT_MAX));
-            text.push_str(" … (truncated)");
-        }
         let reason = if self.must_wait {
             Reason::RolloutActive
         } else {
             Reason::InvalidConfig
         };
-        Proposed::No.mark(with_reason(reason, Status::invalid_argument(text)))
+        Proposed::No.mark(config_refused(
+            reason,
+            &self.diagnostics,
+            REJECTION_TEXT_MAX,
+        ))
     }
 }
 

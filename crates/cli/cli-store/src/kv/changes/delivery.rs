@@ -374,6 +374,7 @@ mod tests {
             view.origin.missing.push(MissingNode {
                 node,
                 reason: reason.into(),
+                unresponsive: Some(is_awaited),
             });
             assert_eq!(is_done(&[view.clone()], "shop/"), !is_awaited);
             assert!(is_done(&[view], "blog/"), "no Service has that prefix");
@@ -388,6 +389,7 @@ mod tests {
         node_down.origin.missing.push(MissingNode {
             node: "n1".into(),
             reason: "is down".into(),
+            unresponsive: Some(false),
         });
         let restarted = view(&[KeysRow {
             follows: false,

@@ -75,6 +75,19 @@ impl<'a> Reason<'a> {
         }
     }
 
+    /// The deciding resource, such as `Authorization/api`. `None` if no policy applies.
+    pub fn resource(self) -> Option<String> {
+        Some(match self {
+            Self::NoPolicy => return None,
+            Self::AllowRule(rule) | Self::DenyRule(rule) => {
+                format!("Authorization/{}", rule.authorization)
+            }
+            Self::NoRuleMatches(authorization) => format!("Authorization/{}", authorization.name),
+            Self::Segment(segment) => format!("Segment/{}", segment.name),
+            Self::MeshDefault => "Defaults".to_owned(),
+        })
+    }
+
     /// The deciding rule, if a rule decides.
     pub fn rule(self) -> Option<&'a Rule> {
         match self {

@@ -208,6 +208,7 @@ impl CallRuleSpec {
         let path = path.as_ref().or(path_prefix.as_ref()).map(PathText::as_str);
         Some(Rule {
             name: format!("{} {effect}[{index}]", context.resource.id()).into(),
+            authorization: context.resource.id().name,
             spec: self.clone(),
             callers,
             methods: methods.as_deref().map(Box::from),
@@ -239,6 +240,8 @@ fn segment_name(name: &Name) -> ResourceName {
 pub struct Rule {
     /// The resource and the rule's position in it, such as `Authorization/api allow[0]`.
     pub name: Box<str>,
+    /// The Authorization that has the rule.
+    pub(super) authorization: ResourceName,
     spec: CallRuleSpec,
     effect: Effect,
     callers: Callers,

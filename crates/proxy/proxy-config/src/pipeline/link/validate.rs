@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::num::NonZeroU16;
 
-use proxy_syntax::nearest;
+use proxy_syntax::{Diagnostic, nearest};
 
 use super::{Linked, Rejection};
 use crate::kind::Kind;
@@ -26,10 +26,10 @@ pub(super) fn validate_links(
     let id = resource.id();
     let is_changed = changes.contains(&id);
     let mut rejections = Vec::new();
-    let mut reject = |culprit: &ResourceId, path: &str, text: &str| {
+    let mut reject = |culprit: &ResourceId, diagnostic: Diagnostic| {
         rejections.push(Rejection {
             culprit: culprit.clone(),
-            diagnostic: resource.diagnostic(path, text),
+            diagnostic,
         });
     };
     // A Secret can make an unchanged Settings too large.
@@ -45,11 +45,12 @@ pub(super) fn validate_links(
             &id
         };
         let Some(target) = linked.applied.resolve(&dependency.target) else {
-            reject(
-                culprit,
-                &dependency.path,
-                &not_found(linked, resource, &dependency, only_target_changed),
-            );
+            let text = not_found(linked, resource, &dependency, only_target_changed);
+            let diagnostic = Diagnostic {
+                is_unresolved: true,
+                ..resource.diagnostic(&dependency.path, &text)
+            };
+            reject(culprit, diagnostic);
             continue;
         };
         // A namespace that no longer reaches the target must not keep its owner from changing it.
@@ -58,7 +59,8 @@ pub(super) fn validate_links(
         }
         for Rule { path, check } in &dependency.rules {
             if let Some(text) = check(resource, &target) {
-                reject(culprit, path.as_ref().unwrap_or(&dependency.path), &text);
+                let path = path.as_ref().unwrap_or(&dependency.path);
+                reject(culprit, resource.diagnostic(path, &text));
             }
         }
     }
@@ -76,7 +78,7 @@ pub(super) fn validate_links(
                 && may_overlap(resource.nodes(), other.nodes())
                 && let Some(text) = conflict(resource, other)
             {
-                reject(&id, &path, &text);
+                reject(&id, resource.diagnostic(&path, &text));
             }
         }
     }
@@ -89,7 +91,8 @@ pub(super) fn validate_links(
         let secret = changed_secret
             .as_ref()
             .filter(|_| id.kind == Kind::Settings);
-        reject(secret.unwrap_or(&id), &error.path, &error.text);
+        let diagnostic = resource.diagnostic(&error.path, &error.text);
+        reject(secret.unwrap_or(&id), diagnostic);
     }
     rejections
 }
