@@ -28,7 +28,7 @@ STORE_FLAGS = ["--control-threads=1", "--heartbeat-interval=2s", "--election-tim
 def measure(skein: pathlib.Path, folder: pathlib.Path, profiles: pathlib.Path | None) -> Section:
     figures = []
     for name, profile in _profiles(skein, folder):
-        figure = Figure(name, "instructions", {OURS: _total(profile) // REQUESTS})
+        figure = Figure(name, "instructions", {OURS: total(profile) // REQUESTS})
         figures.append(figure.reach(f"≤ {BUDGETS[name]:,}", BUDGETS[name]))
         if profiles:
             shutil.copyfile(profile, profiles / f"{name}.callgrind")
@@ -55,27 +55,31 @@ def _callgrind(servers: Servers) -> list[str]:
 
 
 def _profile(servers: Servers, process: Process, send: Callable[[int], object]) -> pathlib.Path:
-    # Avoids priority inversion on valgrind's global lock. Only root may raise a priority.
-    for thread in os.listdir(f"/proc/{process.pid}/task"):
-        with contextlib.suppress(PermissionError, ProcessLookupError):
-            os.setpriority(os.PRIO_PROCESS, int(thread), os.getpriority(os.PRIO_PROCESS, 0))
-    _monitor(process, "instrumentation on")
+    start_counting(process)
     send(WARM_UP_REQUESTS)
-    _monitor(process, "zero")
+    monitor(process, "zero")
     send(REQUESTS)
-    _monitor(process, "dump")
+    monitor(process, "dump")
     # Profiles have no thread names, but no other thread comes near the one that serves the requests.
-    busiest = max(servers.folder.glob("profile.*"), key=_total, default=None)
-    if busiest is None or _total(busiest) < REQUESTS:
+    busiest = max(servers.folder.glob("profile.*"), key=total, default=None)
+    if busiest is None or total(busiest) < REQUESTS:
         raise BenchError("callgrind recorded no profile of the requests")
     return busiest
 
 
-def _monitor(process: Process, command: str) -> None:
+def start_counting(process: Process) -> None:
+    # Avoids priority inversion on valgrind's global lock. Only root may raise a priority.
+    for thread in os.listdir(f"/proc/{process.pid}/task"):
+        with contextlib.suppress(PermissionError, ProcessLookupError):
+            os.setpriority(os.PRIO_PROCESS, int(thread), os.getpriority(os.PRIO_PROCESS, 0))
+    monitor(process, "instrumentation on")
+
+
+def monitor(process: Process, command: str) -> None:
     done = subprocess.run(["vgdb", f"--pid={process.pid}", command], capture_output=True, text=True, timeout=180)
     if done.returncode != 0:
         raise BenchError(f"vgdb {command}: {done.stderr.strip()}")
 
 
-def _total(profile: pathlib.Path) -> int:
+def total(profile: pathlib.Path) -> int:
     return sum(int(line.split()[1]) for line in profile.read_bytes().splitlines() if line.startswith(b"totals:"))

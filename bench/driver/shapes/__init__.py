@@ -1,0 +1,1 @@
+"""What a config change costs beside a small and a large config of each shape."""

@@ -1,0 +1,115 @@
+"""Runs the operations on one node that has a config of one shape and size."""
+
+import dataclasses
+import itertools
+import pathlib
+import statistics
+import time
+from collections.abc import Callable
+
+from ..cost.servers import START_SECONDS, Servers
+from ..process import wait_for
+from ..proxies import Job
+from .configs import Document, Shape, text
+from .meters import Meter, memory_mib, reset_peak
+
+SMALL, LARGE, UNCHANGED, VALIDATE = OPERATIONS = ("small-change", "large-change", "unchanged", "validate")
+# Valgrind slows the node, so heartbeats at the usual rate would weigh too much.
+NODE_FLAGS = ["--heartbeat-interval=2s", "--election-timeout=10s"]
+# How long an idle node takes to return freed memory.
+RELEASE_SECONDS = 6
+
+
+@dataclasses.dataclass
+class Cost:
+    """The median work of an operation, and the peaks of memory. A node's is above that of the empty node."""
+
+    command: float
+    command_mib: float
+    node: float | None = None
+    node_mib: float | None = None
+
+
+@dataclasses.dataclass
+class Result:
+    costs: dict[str, Cost]
+    # Above that of the empty node, after all operations.
+    resident_mib: float
+
+
+@dataclasses.dataclass
+class Plan:
+    skein: pathlib.Path
+    folder: pathlib.Path
+    operations: list[str]
+    rounds: int
+
+
+def measure(plan: Plan, shape: Shape, size: int, meter: Meter) -> Result:
+    with Servers(plan.folder, Job()) as servers:
+        trial = Trial(servers, plan.skein, meter)
+        config, versions, costs = shape.config(size), itertools.count(1), {}
+        trial.load(config)
+        # An operation on the whole config takes long enough to be measured once.
+        if VALIDATE in plan.operations:
+            costs[VALIDATE] = trial.validate()
+        if UNCHANGED in plan.operations:
+            costs[UNCHANGED] = trial.apply(UNCHANGED, lambda: config, 1)
+        if SMALL in plan.operations:
+            costs[SMALL] = trial.apply(SMALL, lambda: [shape.small(next(versions))], plan.rounds)
+        if LARGE in plan.operations and (large := shape.large):
+            costs[LARGE] = trial.apply(LARGE, lambda: [large(size, next(versions))], min(plan.rounds, 3))
+        time.sleep(RELEASE_SECONDS)
+        return Result(costs, memory_mib(trial.process, "VmRSS") - trial.empty_mib)
+
+
+class Trial:
+    def __init__(self, servers: Servers, skein: pathlib.Path, meter: Meter) -> None:
+        self.node, self.process = servers.node(skein, meter.wrapper(), NODE_FLAGS)
+        self.skein, self.meter, self.path = skein, meter, servers.folder / "config.yaml"
+        self.empty_mib = memory_mib(self.process, "VmRSS")
+        self.arguments = ["apply", "-f", self.path, "--endpoints", self.node.clients[0], "--timeout", "600s"]
+
+    def load(self, config: list[Document]) -> None:
+        self.path.write_text(text(config))
+        self.node.ask(*self.arguments, "--wait=600s")
+        self.meter.start(self.process)
+
+    def validate(self) -> Cost:
+        usage = self.meter.run([self.skein, "config", "validate", "-f", self.path], VALIDATE)
+        return Cost(usage.work, usage.peak_mib)
+
+    def apply(self, name: str, documents: Callable[[], list[Document]], rounds: int) -> Cost:
+        """Each round is followed by an idle one. The median of those gives the rate of the work to subtract."""
+        usages, laps, idle_rates, peak = [], [], [], 0.0
+        for _ in range(rounds):
+            self.path.write_text(text(documents()))
+            awaited = self._applied() + (name != UNCHANGED)
+            reset_peak(self.process)
+            self.meter.lap(self.process, "setup")
+            started = time.monotonic()
+            usages.append(self.meter.run([self.skein, *self.arguments], name))
+            self._wait_until_applied(awaited)
+            ended = time.monotonic()
+            laps.append((self.meter.lap(self.process, name), ended - started))
+            peak = max(peak, memory_mib(self.process, "VmHWM"))
+            started = time.monotonic()
+            time.sleep(self.meter.settle_seconds)
+            seconds = time.monotonic() - started
+            idle_rates.append(self.meter.lap(self.process, "idle") / seconds)
+        idle_rate = statistics.median(idle_rates)
+        return Cost(
+            command=statistics.median(usage.work for usage in usages),
+            command_mib=max(usage.peak_mib for usage in usages),
+            node=max(0, statistics.median(work - idle_rate * seconds for work, seconds in laps)),
+            node_mib=peak - self.empty_mib,
+        )
+
+    def _wait_until_applied(self, count: int) -> None:
+        """Reads the log, because `--wait` would add a number of polls that depends on timing."""
+        wait_for("the node has applied the change", lambda: self._applied() >= count, START_SECONDS, 0.02)
+        time.sleep(self.meter.settle_seconds)
+
+    def _applied(self) -> int:
+        self.process.check()
+        return pathlib.Path(self.process.log).read_bytes().count(b"config applied")
