@@ -218,7 +218,8 @@ def _second_by_second(run, name, job, goals):
     """What wrk, or h2load, finds through each proxy in many rounds of a second, and the figure of their CPU. What a request costs
     moves by a fifth within seconds, so a goal (a multiple, by peer) goes by the ratios within each round."""
     rounds = run.rounds * SHORT_ROUNDS
-    load = _h3load if job.front == "h3" else _h2load if job.h2 else functools.partial(_wrk, connections=job.connections)
+    load = _h3load if job.front == "h3" else _h2load if job.h2 else functools.partial(
+        _wrk, connections=job.connections, script=job.script, fails=job.fails)
     with run.stage() as stage:
         lineup = Lineup(run, stage, name, job)
         entrants = lineup.proxies
@@ -317,18 +318,20 @@ def _rates(found, has_p99=True):
             Figure("resident", "MB", _values(found, "resident"))]
 
 
-def _wrk(run, url, seconds, connections=64):
+def _wrk(run, url, seconds, connections=64, script="", fails=False):
     command = [run.tools.need("wrk"), "-t1", f"-c{connections}", f"-d{seconds:g}s", "--latency", url]
+    command += ["-s", script] if script else []
     out = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     faults = re.findall(r"(Non-2xx.*|Socket errors.*)", out)
-    if faults:
-        raise BenchError(f"wrk against {url}: {'; '.join(faults)}")
     number = lambda pattern: float(re.search(pattern, out).group(1))
+    requests = number(r"(\d+) requests in")
+    if faults != [f"Non-2xx or 3xx responses: {requests:.0f}"] * fails:
+        raise BenchError(f"wrk against {url}: {'; '.join(faults) or 'no request failed'}")
     millis = {"us": 1e-3, "ms": 1.0, "s": 1e3}
     latency = lambda share: next(
         float(value) * millis[unit]
         for value, unit in re.findall(rf"^\s+{share}%\s+([\d.]+)(us|ms|s)$", out, re.M))
-    return {"requests": number(r"(\d+) requests in"), "per_second": number(r"Requests/sec:\s+(\S+)"),
+    return {"requests": requests, "per_second": number(r"Requests/sec:\s+(\S+)"),
             "p50": latency(50), "p99": latency(99)}
 
 

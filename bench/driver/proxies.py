@@ -46,6 +46,12 @@ class Job:
     takes: bool = False
     # A directory that nginx and Skein serve themselves, instead of proxying.
     root: str = ""
+    # What is not in `root` goes to the upstream.
+    falls_back: bool = False
+    # A Lua script with which wrk chooses its requests.
+    script: str = ""
+    # Whether each of those requests fails, instead of none.
+    fails: bool = False
     # How many connections wrk opens.
     connections: int = 64
 
@@ -172,10 +178,13 @@ def _certificate(folder):
         file.chmod(0o644)
 
 
+# An nginx that is only unpacked lacks its directories below /var.
+TEMP_PATHS = " ".join(f"{it}_temp_path {it};" for it in ("client_body", "fastcgi", "proxy", "scgi", "uwsgi"))
 UPSTREAM = """
 worker_processes 1; daemon off; pid {folder}/upstream.pid; error_log {folder}/upstream.err;
 events {{ worker_connections 16384; }}
 http {{
+  """ + TEMP_PATHS + """
   access_log off; keepalive_requests 100000000; keepalive_timeout 600s; sendfile on;
   client_max_body_size 1g; client_body_buffer_size 128k;
   server {{ listen 127.0.0.1:{port} backlog=4096; location / {{ {content} }} }}
@@ -196,13 +205,16 @@ def nginx(job, folder, port, upstream):
     '"bytes_sent":$body_bytes_sent,"duration":$request_time,"upstream":"$upstream_addr",'
     '"user_agent":"$http_user_agent","request_id":"$request_id"}}';
   access_log {folder}/access.log bench;""" if job.log else "access_log off;"
+    proxied = 'proxy_pass http://up; proxy_http_version 1.1; proxy_set_header Connection "";'
     passed = ("grpc_pass grpc://up;" if job.grpc else
-              f"root {job.root}; sendfile on; tcp_nopush on;" if job.root else
-              'proxy_pass http://up; proxy_http_version 1.1; proxy_set_header Connection "";')
+              f"root {job.root}; sendfile on; tcp_nopush on; log_not_found off;" if job.root else proxied)
+    if job.falls_back:
+        passed += f" try_files $uri @app; }} location @app {{ {proxied}"
     return f"""
 worker_processes 1; daemon off; pid {folder}/nginx.pid; error_log {folder}/nginx.err;
 events {{ worker_connections 16384; }}
 http {{
+  {TEMP_PATHS}
   {log}
   keepalive_requests 100000000; keepalive_timeout 600s;
   client_max_body_size 1g; proxy_request_buffering off; proxy_buffering on; proxy_max_temp_file_size 0;
@@ -354,6 +366,8 @@ def skein_routes(job):
     """The virtual host; a thousand routes each, as one resource has a limit."""
     if job.routes == 1:
         action = f"files: {{ root: {job.root} }}" if job.root else "to: c0"
+        if job.falls_back:
+            action = f"files: {{ root: {job.root}, index: [] }}, to: c0"
         return f"---\nkind: VirtualHost\nname: bench\ndomains: [\"*\"]\nroutes: [{{ {action} }}]\n"
     routes = "".join(
         f"\n- {{ match: {{ path_prefix: /r{at} }}, to: c{at % job.clusters} }}"

@@ -1,7 +1,9 @@
 """The rows for serving a site: static files and HTTP/3."""
 
+import dataclasses
 import random
 import subprocess
+import time
 
 from .http import _second_by_second, _values
 from .proxies import Job
@@ -10,6 +12,88 @@ from .table import OURS, Figure, Section
 
 # Name: the size in bytes, and the number of connections.
 FILES = {"10 kB": (10_000, 64), "10 MB": (10_000_000, 4)}
+# Skein caches no file that is younger, because a second write could leave its timestamps unchanged.
+SETTLE_SECONDS = 3
+# Formatting the requests in advance keeps wrk from limiting the rate.
+RANDOM_ORDER = """
+local requests = {}
+function init()
+  for path in io.lines("PATHS") do requests[#requests + 1] = wrk.format(nil, path) end
+end
+function request() return requests[math.random(#requests)] end
+"""
+NEVER_REPEATED = """
+math.randomseed(os.time())
+function request() return wrk.format(nil, "/orders/" .. math.random(1e9)) end
+"""
+
+
+@dataclasses.dataclass
+class Load:
+    """A site of files of one size, and what wrk requests from it."""
+
+    name: str
+    files: list[str]
+    size: int = 2_000
+    # The default requests the files in random order.
+    script: str = RANDOM_ORDER
+    falls_back: bool = False
+    fails: bool = False
+    # The goal, as a multiple of nginx's CPU.
+    most: float | None = None
+
+
+def measure_site(run: Run) -> Section:
+    """Many small files, and a larger one."""
+    return _measure(run, "site", "a site's files", [
+        Load("1,000 files of 2 kB", [f"/{at}.html" for at in range(1_000)], most=1.2),
+        Load("one file of 100 kB", ["/app.js"], size=100_000, most=1.5),
+    ])
+
+
+def measure_misses(run: Run) -> Section:
+    """One path that names no file."""
+    script = 'wrk.path = "/orders/7"'
+    return _measure(run, "misses", "a path without a file", [
+        Load("a missing file", ["/index.html"], script=script, fails=True, most=1.2),
+        Load("files, then an upstream", ["/index.html"], script=script, falls_back=True, most=1.2),
+    ])
+
+
+def measure_large_site(run: Run) -> Section:
+    """Sites that make a cache work harder."""
+    deep = ["".join(f"/{digit}" for digit in f"{at:03}") + "/a/b/c/d/index.html" for at in range(1_000)]
+    return _measure(run, "large-site", "larger sites", [
+        Load("20,000 files of 2 kB", [f"/{at % 100}/{at}.html" for at in range(20_000)]),
+        Load("1,000 files, each in its own directory at depth 7", deep),
+    ])
+
+
+def measure_uncached(run: Run) -> Section:
+    """Loads that no cache of Skein's size can serve."""
+    return _measure(run, "uncached", "loads beyond the cache", [
+        Load("2,000 files of 100 kB", [f"/{at}.jpg" for at in range(2_000)], size=100_000),
+        Load("files, then an upstream, for new paths", ["/index.html"], script=NEVER_REPEATED, falls_back=True),
+    ])
+
+
+def _measure(run: Run, row: str, title: str, loads: list[Load]) -> Section:
+    figures = []
+    for at, load in enumerate(loads):
+        folder, content = run.folder(f"{row}-{at}"), random.Random(0).randbytes(load.size)
+        for name in load.files:
+            file = folder / f"www{name}"
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_bytes(content)
+        (folder / "paths").write_text("\n".join(load.files))
+        (folder / "load.lua").write_text(load.script.replace("PATHS", str(folder / "paths")))
+        time.sleep(SETTLE_SECONDS)
+        job = Job(root=str(folder / "www"), file=load.files[0][1:], script=str(folder / "load.lua"),
+                  falls_back=load.falls_back, fails=load.fails, names=("nginx", OURS))
+        _, cpu = _second_by_second(run, folder.name, job, {"nginx": load.most} if load.most else {})
+        cpu.name = f"{load.name}: {cpu.name}"
+        figures.append(cpu)
+    return Section(title, ["nginx"], figures)
 
 
 def measure_files(run: Run) -> Section:

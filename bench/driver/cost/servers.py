@@ -82,9 +82,6 @@ class Servers(Stage):
         return Proxy(process, port, "worker-0")
 
     def _nginx(self, name: str, config: str, port: int) -> Process:
-        # An nginx that is only unpacked lacks its directories below /var.
-        modules = "client_body fastcgi proxy scgi uwsgi".split()
-        config = config.replace("http {", " ".join(["http {", *(f"{it}_temp_path {it};" for it in modules)]))
         path = self.folder / f"{name}.conf"
         path.write_text(f"master_process off; {config}")
         return self._serve(name, [self.tools.need("nginx"), "-e", "stderr", "-p", self.folder, "-c", path], port)
