@@ -5,10 +5,11 @@ import dataclasses
 import os
 import pathlib
 import shutil
+import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from ..cost.instructions import monitor, start_counting, total
 from ..process import BenchError, Process
@@ -20,14 +21,13 @@ VALGRIND = "valgrind -q --tool=callgrind --fair-sched=yes".split()
 class Usage:
     """What a command used."""
 
-    work: float
+    cpu_ms: float
     peak_mib: float
 
 
 class Meter(abc.ABC):
     """Counts the work of all threads of a process."""
 
-    unit: str
     # How long a node gets for what follows a change, such as saving it.
     settle_seconds: float
 
@@ -44,12 +44,14 @@ class Meter(abc.ABC):
         """The node's work since the previous lap."""
 
     @abc.abstractmethod
-    def run(self, command: Sequence[object], name: str) -> Usage:
-        """Runs a command to its end."""
+    def command_work(self, runs: list[Usage], command: Callable[[], Sequence[object]], name: str) -> float:
+        """The work of a command that has had these plain runs. `command` prepares one more."""
 
 
 class CpuTime(Meter):
-    unit, settle_seconds = "ms of CPU", 0.1
+    """In milliseconds."""
+
+    settle_seconds = 0.1
 
     def __init__(self) -> None:
         self.last = 0.0
@@ -65,12 +67,14 @@ class CpuTime(Meter):
         before, self.last = self.last, time.clock_gettime(~node.pid << 3 | 2) * 1000
         return self.last - before
 
-    def run(self, command: Sequence[object], name: str) -> Usage:
-        return run_plainly(command)
+    def command_work(self, runs: list[Usage], command: Callable[[], Sequence[object]], name: str) -> float:
+        return statistics.median(run.cpu_ms for run in runs)
 
 
 class Callgrind(Meter):
-    unit, settle_seconds = "million instructions", 1.0
+    """In millions of instructions."""
+
+    settle_seconds = 0.5
 
     def __init__(self, parent: pathlib.Path, profiles: pathlib.Path | None, prefix: str) -> None:
         self.folder = pathlib.Path(tempfile.mkdtemp(dir=parent))
@@ -86,9 +90,10 @@ class Callgrind(Meter):
         monitor(node, "dump")
         return self._collect("node.*", f"{name}-node")
 
-    def run(self, command: Sequence[object], name: str) -> Usage:
-        usage = run_plainly([*self._valgrind("command"), *command])
-        return Usage(self._collect("command", f"{name}-command"), usage.peak_mib)
+    def command_work(self, runs: list[Usage], command: Callable[[], Sequence[object]], name: str) -> float:
+        # A run of its own, because valgrind takes seconds to start, in which the node's idle work would add up.
+        run_plainly([*self._valgrind("command"), *command()])
+        return self._collect("command", f"{name}-command")
 
     def _valgrind(self, output: str) -> list[str]:
         return [*VALGRIND, f"--callgrind-out-file={self.folder / output}"]
@@ -105,7 +110,7 @@ class Callgrind(Meter):
 
 
 def run_plainly(command: Sequence[object]) -> Usage:
-    """The CPU time is in ms. Linux starts a child's peak at this process's own, so no peak is below that."""
+    """Linux starts a child's peak at this process's own, so no peak is below that."""
     with tempfile.TemporaryFile() as output:
         child = subprocess.Popen(list(map(str, command)), stdin=subprocess.DEVNULL, stdout=output, stderr=output)
         _, status, usage = os.wait4(child.pid, 0)

@@ -11,7 +11,7 @@ from ..cost.servers import START_SECONDS, Servers
 from ..process import wait_for
 from ..proxies import Job
 from .configs import Document, Shape, text
-from .meters import Meter, memory_mib, reset_peak
+from .meters import Meter, memory_mib, reset_peak, run_plainly
 
 SMALL, LARGE, UNCHANGED, VALIDATE = OPERATIONS = ("small-change", "large-change", "unchanged", "validate")
 # Valgrind slows the node, so heartbeats at the usual rate would weigh too much.
@@ -76,34 +76,41 @@ class Trial:
         self.meter.start(self.process)
 
     def validate(self) -> Cost:
-        usage = self.meter.run([self.skein, "config", "validate", "-f", self.path], VALIDATE)
-        return Cost(usage.work, usage.peak_mib)
+        command = [self.skein, "config", "validate", "-f", self.path]
+        run = run_plainly(command)
+        return Cost(self.meter.command_work([run], lambda: command, VALIDATE), run.peak_mib)
 
     def apply(self, name: str, documents: Callable[[], list[Document]], rounds: int) -> Cost:
         """Each round is followed by an idle one. The median of those gives the rate of the work to subtract."""
-        usages, laps, idle_rates, peak = [], [], [], 0.0
-        for _ in range(rounds):
+
+        def prepare() -> list[object]:
             self.path.write_text(text(documents()))
-            awaited = self._applied() + (name != UNCHANGED)
+            return [self.skein, *self.arguments]
+
+        runs, laps, idle_rates, peak = [], [], [], 0.0
+        for _ in range(rounds):
+            command, awaited = prepare(), self._applied() + (name != UNCHANGED)
             reset_peak(self.process)
-            self.meter.lap(self.process, "setup")
             started = time.monotonic()
-            usages.append(self.meter.run([self.skein, *self.arguments], name))
+            self.meter.lap(self.process, "setup")
+            runs.append(run_plainly(command))
             self._wait_until_applied(awaited)
             ended = time.monotonic()
             laps.append((self.meter.lap(self.process, name), ended - started))
             peak = max(peak, memory_mib(self.process, "VmHWM"))
-            started = time.monotonic()
             time.sleep(self.meter.settle_seconds)
-            seconds = time.monotonic() - started
+            seconds = time.monotonic() - ended
             idle_rates.append(self.meter.lap(self.process, "idle") / seconds)
         idle_rate = statistics.median(idle_rates)
-        return Cost(
-            command=statistics.median(usage.work for usage in usages),
-            command_mib=max(usage.peak_mib for usage in usages),
+        cost = Cost(
+            command=self.meter.command_work(runs, prepare, name),
+            command_mib=max(run.peak_mib for run in runs),
             node=max(0, statistics.median(work - idle_rate * seconds for work, seconds in laps)),
             node_mib=peak - self.empty_mib,
         )
+        # The command's own run may still be on its way to the proxy.
+        self.node.ask(*self.arguments, "--wait=600s")
+        return cost
 
     def _wait_until_applied(self, count: int) -> None:
         """Reads the log, because `--wait` would add a number of polls that depends on timing."""
