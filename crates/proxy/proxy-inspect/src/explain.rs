@@ -175,7 +175,12 @@ impl Explanation {
         decided.map_err(|rejection| match rejection {
             Rejection::InvalidPath(error) => format!("400: invalid path: {error}"),
             Rejection::NoRoute if host.is_none() => {
-                format!("404: no virtual host of this listener serves {}", self.host)
+                let mut outcome =
+                    format!("404: no virtual host of this listener serves {}", self.host);
+                if (self.listener.as_ref()).is_some_and(|it| !it.certificates.is_empty()) {
+                    outcome += "; with no certificate for that name, the TLS handshake fails first";
+                }
+                outcome
             }
             _ => describe_rejection(rejection),
         })

@@ -148,6 +148,20 @@ fn explains_the_retry_policy_and_its_source() {
 }
 
 #[test]
+fn an_unknown_host_may_fail_the_handshake_only_on_a_tls_listener() {
+    let config = compiled(&set(
+        "[{kind: Listener, name: web, bind: ':80', protocol: http},
+          {kind: Listener, name: secure, bind: ':443', protocol: http, tls: internal},
+          {kind: VirtualHost, name: shop, domains: [shop.test], routes: [{respond: {status: 200}}]}]",
+    ));
+    for (url, is_tls) in [("https://www.test/", true), ("http://www.test/", false)] {
+        let request = ExplainRequest::get(url).unwrap();
+        let outcome = explain(&config.config, &request, &health).outcome;
+        assert_eq!(outcome.contains("TLS handshake fails"), is_tls, "{outcome}");
+    }
+}
+
+#[test]
 fn explains_requests_that_match_nothing() {
     for (url, outcome) in [
         ("http://shop.test/other", "404: no route matches"),
