@@ -45,6 +45,8 @@ pub struct Fetched {
     pub missing: BTreeMap<NodeName, String>,
     /// Those of them that were called, and did not respond.
     pub unresponsive: BTreeSet<NodeName>,
+    /// Those of them that were not called, because they had stopped cleanly.
+    pub stopped: BTreeSet<NodeName>,
 }
 
 /// The timing of one call.
@@ -144,6 +146,7 @@ impl Reporters {
             all.reports.extend(fetched.reports);
             all.missing.extend(fetched.missing);
             all.unresponsive.extend(fetched.unresponsive);
+            all.stopped.extend(fetched.stopped);
         }
         all
     }
@@ -266,6 +269,8 @@ impl Reporters {
                 Err(error) => {
                     if matches!(error, FetchError::Timeout | FetchError::Call(_)) {
                         fetched.unresponsive.insert(name.clone());
+                    } else if matches!(error, FetchError::Left) {
+                        fetched.stopped.insert(name.clone());
                     }
                     fetched.missing.insert(name, error.to_string());
                 }

@@ -309,10 +309,41 @@ fn add_measurements(nodes: &mut [NodeFacts], measured: &Measurements) {
             node.service_problems.clone_from(&report.service_problems);
             node.symptoms.clone_from(&report.symptoms);
         }
+        // The status is newer than the reports, so it may know of a restart that they have missed.
+        node.is_down |= reports.stopped.contains(&name);
         // A response outweighs gossip.
         if node.is_down || node.is_unseen {
             (node.is_down, node.is_unseen) =
                 (node.is_down && node.probe.is_none(), node.probe.is_some());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_returns_during_a_survey_was_down_and_a_silent_one_was_not() {
+        let names = ["restarted", "silent"];
+        let [restarted, silent] = names.map(|it| it.parse::<NodeName>().unwrap());
+        let reports = Fetched {
+            missing: [(restarted.clone(), String::new()), (silent, String::new())].into(),
+            stopped: [restarted].into(),
+            ..Fetched::default()
+        };
+        let measured = Measurements {
+            vitals: Arc::new(Vitals {
+                probes: BTreeMap::new(),
+                reports,
+            }),
+            checkups: Arc::default(),
+        };
+        let mut nodes = names.map(|name| NodeFacts {
+            name: name.to_owned(),
+            ..NodeFacts::default()
+        });
+        add_measurements(&mut nodes, &measured);
+        assert_eq!(nodes.map(|it| it.is_down), [true, false]);
     }
 }
