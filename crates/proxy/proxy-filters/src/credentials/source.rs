@@ -114,10 +114,16 @@ fn without_parameter(query: &str, name: &str) -> String {
 
 pub(crate) fn cookies(headers: &HeaderList) -> impl Iterator<Item = &[u8]> {
     let lines = headers.get_all(Token::Cookie);
-    let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let cookies = lines.flat_map(|line| split_cookies(line.as_bytes()));
     cookies
         .map(<[u8]>::trim_ascii)
         .filter(|cookie| !cookie.is_empty())
+}
+
+/// The cookies of a session can have 20 kB, which are too many to compare byte by byte.
+fn split_cookies(line: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let (ends, mut start) = (memchr::memchr_iter(b';', line).chain([line.len()]), 0);
+    ends.map(move |end| &line[std::mem::replace(&mut start, end + 1)..end])
 }
 
 /// The value of `cookie` without any quotes, if its name is `name`.
@@ -205,6 +211,14 @@ mod tests {
             assert_eq!(request.log().redacted_query.as_deref(), Some(rest));
             remove(&source, &mut request).unwrap();
             assert_eq!((&*request.path, &*request.query), ("/p", rest));
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn cookies_are_split_at_every_semicolon(line in "(;|a| |=|x{70}){0,12}") {
+            let expected = line.split(';').map(str::as_bytes);
+            proptest::prop_assert!(split_cookies(line.as_bytes()).eq(expected));
         }
     }
 
