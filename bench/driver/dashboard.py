@@ -42,7 +42,7 @@ def measure(run: Run) -> Section:
     with run.stage() as stage:
         mesh = members.Skein(stage, run.tools, run.folder("dashboard"))
         mesh.leader()
-        mesh.apply(_config(mesh.proxy_port, free_port()))
+        mesh.apply(_config(mesh.proxy_port, free_port(), CLUSTERS, members.PROXY_IPS[:2]))
         admin, pids = mesh.admins[0], [process.pid for process in mesh.processes]
         wait_for("the config is applied", lambda: all(_has_config(it) for it in mesh.admins), 60, 1)
         with _traffic(mesh.proxies()):
@@ -59,15 +59,15 @@ def measure(run: Run) -> Section:
     return Section(f"an open dashboard, {CLUSTERS:,} clusters with traffic on 3 nodes", [], figures)
 
 
-def _config(port: int, upstream: int) -> str:
-    """A host for each cluster. Every cluster leads to a listener of the first two nodes that responds itself."""
-    endpoints = ", ".join(f'"{ip}:{upstream}"' for ip in members.PROXY_IPS[:2])
+def _config(port: int, upstream: int, clusters: int, ips: Sequence[str]) -> str:
+    """A host for each cluster. Every cluster leads to a listener that responds itself, on the nodes at `ips`."""
+    endpoints = ", ".join(f'"{ip}:{upstream}"' for ip in ips)
     documents = [
         f'{{kind: Listener, name: front, bind: ":{port}", protocol: http}}',
         f'{{kind: Listener, name: back, bind: ":{upstream}", protocol: http}}',
         '{kind: VirtualHost, name: back, listeners: [back], domains: ["*"], routes: [{respond: {status: 200}}]}',
     ]
-    for name in (f"c{number}" for number in range(CLUSTERS)):
+    for name in (f"c{number}" for number in range(clusters)):
         documents += [
             f"{{kind: Cluster, name: {name}, endpoints: [{endpoints}]}}",
             f"{{kind: VirtualHost, name: {name}, listeners: [front], domains: [{name}], routes: [{{to: {name}}}]}}",

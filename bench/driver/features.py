@@ -1,13 +1,10 @@
 """The same gateway features, configured for Skein and for Envoy."""
 
-import base64
 import dataclasses
 import json
-import pathlib
-import subprocess
-import time
 from typing import Any
 
+from .signer import Signer
 from .tools import ROOT
 
 Json = dict[str, Any]
@@ -34,11 +31,11 @@ class Feature:
     envoy_virtual_host: Json = dataclasses.field(default_factory=dict)
 
 
-def filters(folder: pathlib.Path) -> Feature:
+def filters() -> Feature:
     """Both proxies cache the verified token. Envoy has one rate limit bucket, and Skein one for each client."""
-    jwks, token = _key_set_and_token(folder)
-    provider = {"issuer": ISSUER, "audiences": ["api"], "local_jwks": {"inline_string": jwks},
-                "payload_in_metadata": "claims", "jwt_cache_config": {}}
+    signer = Signer()
+    token = signer.sign({"iss": ISSUER, "aud": "api", "sub": "bench", "role": "reader"})
+    authentication = jwt(signer.jwks, cached_tokens=100)
     principals = [{"direct_remote_ip": {"address_prefix": "127.0.0.0", "prefix_len": 8}},
                   {"metadata": {"filter": "envoy.filters.http.jwt_authn", "path": [{"key": "claims"}, {"key": "role"}],
                                 "value": {"string_match": {"exact": "reader"}}}}]
@@ -52,20 +49,31 @@ def filters(folder: pathlib.Path) -> Feature:
         status_without_headers=401,
         skein_filters=[
             {"cors": {"origins": [ORIGIN]}},
-            {"jwt": {"issuer": ISSUER, "audiences": ["api"], "jwks": {"inline": jwks}}},
+            *authentication.skein_filters,
             {"authorize": {"allow": [{"client_ips": ["127.0.0.0/8"], "claims": {"role": "reader"},
                                       "path_prefix": "/v1"}]}},
             {"rate_limit": {"requests": REQUESTS_PER_SECOND, "per": "1s", "by": "client_ip"}},
         ],
         envoy_filters=[
             _filter("cors", "Cors"),
-            _filter("jwt_authn", "JwtAuthentication", providers={"id": provider},
-                    rules=[{"match": {"prefix": "/"}, "requires": {"provider_name": "id"}}]),
+            *authentication.envoy_filters,
             _filter("rbac", "RBAC", rules={"policies": {"readers": policy}}),
             _filter("local_ratelimit", "LocalRateLimit", stat_prefix="limit", token_bucket=bucket,
                     filter_enabled=always, filter_enforced=always),
         ],
         envoy_virtual_host={"typed_per_filter_config": {"envoy.filters.http.cors": cors}},
+    )
+
+
+def jwt(jwks: str, cached_tokens: int) -> Feature:
+    """Only Envoy's cache of verified tokens has a setting."""
+    provider = {"issuer": ISSUER, "audiences": ["api"], "local_jwks": {"inline_string": jwks},
+                "payload_in_metadata": "claims", "jwt_cache_config": {"jwt_cache_size": cached_tokens}}
+    rules = [{"match": {"prefix": "/"}, "requires": {"provider_name": "id"}}]
+    return Feature(
+        status_without_headers=401,
+        skein_filters=[{"jwt": {"issuer": ISSUER, "audiences": ["api"], "jwks": {"inline": jwks}}}],
+        envoy_filters=[_filter("jwt_authn", "JwtAuthentication", providers={"id": provider}, rules=rules)],
     )
 
 
@@ -133,23 +141,3 @@ def _address(port: int) -> Json:
 def _cluster(name: str, port: int) -> Json:
     endpoints = [{"lb_endpoints": [{"endpoint": {"address": _address(port)}}]}]
     return {"name": name, "load_assignment": {"cluster_name": name, "endpoints": endpoints}}
-
-
-def _key_set_and_token(folder: pathlib.Path) -> tuple[str, str]:
-    """A new RSA key as a JWKS, and an RS256 token that it signed."""
-    key = str(folder / "key.pem")
-    _openssl("genrsa", "-out", key, "2048")
-    modulus = bytes.fromhex(_openssl("rsa", "-in", key, "-noout", "-modulus").decode().split("=")[1])
-    jwks = {"keys": [{"kty": "RSA", "kid": "bench", "alg": "RS256", "n": _base64(modulus), "e": "AQAB"}]}
-    claims = {"iss": ISSUER, "aud": "api", "sub": "bench", "role": "reader", "exp": int(time.time()) + 86400}
-    signed = ".".join(_base64(json.dumps(part).encode()) for part in ({"alg": "RS256", "kid": "bench"}, claims))
-    signature = _openssl("dgst", "-sha256", "-sign", key, data=signed.encode())
-    return json.dumps(jwks), f"{signed}.{_base64(signature)}"
-
-
-def _openssl(*arguments: str, data: bytes = b"") -> bytes:
-    return subprocess.run(["openssl", *arguments], input=data, capture_output=True, check=True).stdout
-
-
-def _base64(data: bytes) -> str:
-    return base64.urlsafe_b64encode(data).decode().rstrip("=")

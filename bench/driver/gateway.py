@@ -21,7 +21,7 @@ Measurements = dict[str, list[dict[str, float]]]
 def measure_filters(run: Run) -> Section:
     """CORS, JWT, authorize and a rate limit that is never reached."""
     with run.stage() as stage:
-        found = _compare(run, stage, "filters", features.filters(run.folder("filters")))
+        found = _compare(run, stage, "filters", features.filters())
     return Section("CORS + JWT + authorize + rate limit", ["Envoy"], _figures(found, 0.3))
 
 
@@ -46,7 +46,7 @@ def measure_plugin(run: Run) -> Section:
 def train(run: Run, seconds: int) -> None:
     """Sends requests through the filters, tracing and a plugin for `bench/pgo`."""
     with Collector() as collector:
-        for row, feature in (("filters", features.filters(run.folder("filters"))),
+        for row, feature in (("filters", features.filters()),
                              ("tracing", features.tracing(collector.port, collector.port)),
                              ("plugin", features.plugin())):
             with run.stage() as stage:

@@ -7,8 +7,9 @@ certificate of the trust domain, enforces an RBAC policy and sets X-Forwarded-Cl
 import dataclasses
 import json
 import pathlib
+import subprocess
 
-from .features import Json, _address, _cluster, _filter, _openssl, _typed
+from .features import Json, _address, _cluster, _filter, _typed
 from .process import Process, Stage, free_port
 from .run import Run
 
@@ -92,3 +93,7 @@ def _listener(port: int, cluster: str, filters: list[Json], **settings: object) 
                      http_filters=[*filters, _filter("router", "Router")], **settings)
     chain = {"filters": [{"name": "envoy.filters.network.http_connection_manager", "typed_config": manager}]}
     return {"address": _address(port), "filter_chains": [chain]}
+
+
+def _openssl(*arguments: str) -> None:
+    subprocess.run(["openssl", *arguments], capture_output=True, check=True)

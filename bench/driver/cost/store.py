@@ -14,7 +14,7 @@ DATA, HEADERS, RST_STREAM, SETTINGS, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 7, 8
 END_STREAM, END_HEADERS = 1, 4
 
 
-def send(address: str, method: str, calls: int) -> None:
+def send(address: str, method: str, calls: int, keys: int = KEYS) -> None:
     """Makes `calls` calls of `Put` or `Range`, which go through the keys in a scattered order."""
     host, _, port = address.rpartition(":")
     fields = {":path": f"/etcdserverpb.KV/{method}", ":authority": host, "content-type": "application/grpc"}
@@ -30,12 +30,12 @@ def send(address: str, method: str, calls: int) -> None:
             numbers = range(first, min(calls, first + CALLS_AT_ONCE))
             # The static table has POST and http.
             heads = (b"\x83\x86" + (indexes if number else literals) for number in numbers)
-            connection.sendall(b"".join(_call(it, head, method) for it, head in zip(numbers, heads, strict=True)))
+            connection.sendall(b"".join(_call(*it, method, keys) for it in zip(numbers, heads, strict=True)))
             _wait_for_responses(frames, len(numbers))
 
 
-def _call(number: int, head: bytes, method: str) -> bytes:
-    message = b"\x0a" + _string(f"/app/items/{number % KEYS * 2654435761 % 2**32:08x}")
+def _call(number: int, head: bytes, method: str, keys: int) -> bytes:
+    message = b"\x0a" + _string(f"/app/items/{number % keys * 2654435761 % 2**32:08x}")
     if method == "Put":
         message += b"\x12\x80\x02" + VALUE
     stream, body = 2 * number + 1, len(message).to_bytes(5) + message

@@ -1,0 +1,63 @@
+"""The CPU time that an operation costs some processes, and a client for the rows that need no load generator."""
+
+import http.client
+import json
+import statistics
+import time
+from collections.abc import Callable, Mapping
+
+from .. import members
+from ..process import BenchError, Process
+from ..run import Run
+
+# Does some operations, and returns how many.
+Work = Callable[[], int]
+
+
+class Meter:
+    """Counts all threads of the processes, less what they use while idle."""
+
+    def __init__(self, run: Run, *processes: Process, idle_seconds: float = 0.5) -> None:
+        self.rounds, self.processes, self.idle_share = run.rounds, processes, 0.0
+        self.idle_share = self.seconds(lambda: time.sleep(idle_seconds)) / idle_seconds
+
+    def seconds(self, work: Callable[[], object]) -> float:
+        started, before = time.monotonic(), self._used()
+        work()
+        return self._used() - before - self.idle_share * (time.monotonic() - started)
+
+    def micros(self, work: Work) -> float:
+        """The median of the rounds' means, after one round of warm-up."""
+        counts = [work()]
+        rounds = [self.seconds(lambda: counts.append(work())) / counts[-1] for _ in range(self.rounds)]
+        return 1e6 * statistics.median(rounds)
+
+    def _used(self) -> float:
+        for process in self.processes:
+            process.check()
+        # Linux's id of a process's CPU clock, as from clock_getcpuclockid(3). The ticks in /proc are too coarse.
+        return sum(time.clock_gettime(~process.pid << 3 | 2) for process in self.processes)
+
+
+def repeat(count: int, operation: Callable[[], object]) -> Work:
+    return lambda: len([operation() for _ in range(count)])
+
+
+def apply(node: members.Skein, config: str) -> None:
+    """Returns once the node serves a config of any size, even on a busy machine."""
+    (node.folder / "config.yaml").write_text(config)
+    node.ask("apply", "-f", node.folder / "config.yaml", "--wait=3m", "--timeout=3m", "--endpoints", node.clients[0])
+
+
+def request(
+    connection: http.client.HTTPConnection, path: str, body: object = None,
+    headers: Mapping[str, str] | None = None, status: int = 200,
+) -> tuple[http.client.HTTPMessage, bytes]:
+    """A GET, or a POST of JSON. Returns the headers and the body of a response with `status`."""
+    method, data = ("GET", None) if body is None else ("POST", json.dumps(body).encode())
+    connection.request(method, path, data, headers or {})
+    response = connection.getresponse()
+    text = response.read()
+    if response.status != status:
+        raise BenchError(f"{path[:80]}: status {response.status}: {text.decode(errors='replace')}")
+    return response.headers, text

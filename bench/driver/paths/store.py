@@ -1,0 +1,106 @@
+"""Puts under the default KeyPolicy, password logins, and new connections to the client port."""
+
+import contextlib
+import http.client
+import json
+import statistics
+from functools import partial
+
+from .. import members, proxies
+from ..cost import store
+from ..cost.servers import Servers, _wait_until_listening
+from ..process import Process
+from ..run import Run
+from ..table import OURS, Figure, Section
+from .meter import Meter, repeat, request
+
+NO_POLICY = "no policy"
+KEYS, USERS, OPEN_CONNECTIONS = (2_000, 50_000), (1, 1_000), (0, 5_000)
+# With more than the policy's five versions of each key, every put also drops one.
+VERSIONS = 6
+ROUND_PUTS = 50_000
+
+
+def measure_puts(run: Run) -> Section:
+    """256 bytes, 64 at a time, on a single server."""
+    figures = [Figure(f"among {keys:,} keys", "µs", {}) for keys in KEYS]
+    for name in (OURS, NO_POLICY):
+        with Servers(run.folder("puts"), proxies.Job()) as servers:
+            node, process = servers.node(run.tools.skein, ())
+            if name == NO_POLICY:
+                node.ask("config", "delete", "KeyPolicy/all-keys", "--endpoints", node.clients[0])
+            meter = Meter(run, process)
+            for figure, keys in zip(figures, KEYS, strict=True):
+                _put(node.clients[0], keys, VERSIONS * keys)
+                figure.values[name] = meter.micros(partial(_put, node.clients[0], keys, ROUND_PUTS))
+    return Section("a put with the KeyPolicy `all-keys`", [NO_POLICY], figures)
+
+
+def measure_logins(run: Run) -> Section:
+    """Through the JSON gateway. A password is new to the server after each change."""
+    names = [f"{kind} password, one user among {users:,}" for users in USERS for kind in ("a new", "a repeated")]
+    found: dict[str, list[float]] = {}
+    with Servers(run.folder("logins"), proxies.Job()) as servers:
+        for name, (address, process) in _stores(run, servers).items():
+            with contextlib.closing(http.client.HTTPConnection(address, timeout=30)) as connection:
+                found[name] = _logins(run, Meter(run, process), connection)
+    figures = [Figure(it, "µs", {name: each[at] for name, each in found.items()}) for at, it in enumerate(names)]
+    return Section("a login", ["etcd"], figures)
+
+
+def measure_connections(run: Run) -> Section:
+    """A plaintext gRPC connection with one get, beside connections that have each made an HTTP request."""
+    figures = [Figure(f"beside {count:,} open ones", "µs", {}) for count in OPEN_CONNECTIONS]
+    with Servers(run.folder("connections"), proxies.Job()) as servers:
+        for name, (address, process) in _stores(run, servers).items():
+            for figure, count in zip(figures, OPEN_CONNECTIONS, strict=True):
+                with contextlib.ExitStack() as others:
+                    for _ in range(count):
+                        other = http.client.HTTPConnection(address, timeout=30)
+                        request(others.enter_context(contextlib.closing(other)), "/version")
+                    work = repeat(500, partial(store.send, address, "Range", 1))
+                    figure.values[name] = Meter(run, process).micros(work)
+    return Section("a new connection to the client port", ["etcd"], figures)
+
+
+def _put(address: str, keys: int, count: int) -> int:
+    store.send(address, "Put", count, keys)
+    return count
+
+
+def _stores(run: Run, servers: Servers) -> dict[str, tuple[str, Process]]:
+    node, process = servers.node(run.tools.skein, ())
+    found = {OURS: (node.clients[0], process)}
+    if run.tools.has("etcd"):
+        etcd = members.Etcd(servers, run.tools, servers.folder / "etcd", count=1)
+        _wait_until_listening(etcd.processes[0], int(etcd.clients[0].rpartition(":")[2]))
+        found["etcd"] = (etcd.clients[0], etcd.processes[0])
+    return found
+
+
+def _logins(run: Run, meter: Meter, connection: http.client.HTTPConnection) -> list[float]:
+    login, found, added = {"name": "root", "password": "first"}, [], 1
+    admin: dict[str, str] = {}
+
+    def call(path: str, body: object) -> bytes:
+        return request(connection, f"/v3/auth/{path}", body, admin)[1]
+
+    def log_in() -> None:
+        response = request(connection, "/v3/auth/authenticate", login)[1]
+        admin["authorization"] = json.loads(response)["token"]
+
+    call("user/add", login)
+    call("role/add", {"name": "root"})
+    call("user/grant", {"user": "root", "role": "root"})
+    call("enable", {})
+    log_in()
+    for users in USERS:
+        for number in range(added, users):
+            call("user/add", {"name": f"user-{number}", "options": {"no_password": True}})
+        added, new = users, []
+        for number in range(3 * run.rounds):
+            login["password"] = f"password {users} {number}"
+            call("user/changepw", login)
+            new.append(1e6 * meter.seconds(log_in))
+        found += [statistics.median(new), meter.micros(repeat(10, log_in))]
+    return found
