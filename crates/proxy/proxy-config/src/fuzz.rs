@@ -14,7 +14,7 @@ use crate::policy::access_log::path::LogPath;
 use crate::policy::error_pages::template::{Format, PageTemplate};
 use crate::policy::hash::CookieName;
 use crate::policy::headers::template::HeaderTemplate;
-use crate::policy::rewrite::substitution::{SearchPattern, TemplateText};
+use crate::policy::rewrite::substitution::TemplateText;
 use crate::registration::{Registry, check_registration};
 use crate::value::address::Address;
 use crate::value::bind::Bind;
@@ -26,7 +26,7 @@ use crate::value::http::{
 use crate::value::name::{Name, Reference};
 use crate::value::network::Network;
 use crate::value::path::{EscapedSlashes, normalize_path};
-use crate::value::pattern::{PathTemplate, Pattern};
+use crate::value::pattern::{PathTemplate, Pattern, SearchPattern};
 use crate::value::pem::{CertificatePem, PrivateKey};
 use crate::value::secret::SecretValue;
 use crate::value::server_name::ServerName;

@@ -64,7 +64,7 @@ pub use pipeline::set::{Change, ConfigSet};
 pub use pipeline::since::newer_than;
 pub use policy::headers::template::{HeaderTemplate, Variable};
 pub use policy::headers::{HeaderChange, HeaderChanges};
-pub use policy::rewrite::substitution::{RewriteError, SearchPattern, TemplateText};
+pub use policy::rewrite::substitution::{RewriteError, TemplateText};
 pub use registration::{
     REGISTRATION_BYTES_MAX, Registration, Registry, canonical_registration, check_registration,
     parse_registration_key, registration_key,
@@ -82,7 +82,7 @@ pub use value::http::{
 pub use value::name::{DEFAULT_NAMESPACE, Name, Reference};
 pub use value::network::{Network, NetworkSet};
 pub use value::path::{EscapedSlashes, PathError, RequestPath, normalize_path};
-pub use value::pattern::{PathTemplate, Pattern};
+pub use value::pattern::{PathTemplate, Pattern, SearchPattern};
 pub use value::pem::{CertificatePem, PrivateKey};
 pub use value::server_name::ServerName;
 pub use value::tls::{AlpnName, FilePath, Fingerprint, SubjectName, TrustedCa};

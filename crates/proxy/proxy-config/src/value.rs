@@ -11,6 +11,7 @@ pub(crate) mod encoding;
 pub(crate) mod env_file;
 pub(crate) mod host;
 pub(crate) mod http;
+pub(crate) mod interner;
 pub(crate) mod labels;
 pub(crate) mod name;
 pub(crate) mod network;

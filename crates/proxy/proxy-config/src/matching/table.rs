@@ -76,7 +76,7 @@ impl RouteTable {
                     bucket.get_or_insert_default().push(at);
                 }
                 PathCondition::Regex(pattern) => {
-                    let same = expressions.entry(pattern.whole());
+                    let same = expressions.entry(pattern.as_str());
                     same.or_insert_with(|| (pattern, Bucket::default()))
                         .1
                         .push(at);
@@ -87,13 +87,13 @@ impl RouteTable {
             conditions: &table.conditions,
             known: &[],
         };
-        for (text, (pattern, mut bucket)) in expressions {
+        for (pattern, mut bucket) in expressions.into_values() {
             bucket.build_index(context);
             let patterns = match pattern.head() {
                 Some(head) => grow(&mut table.nodes, head).regexes.get_or_insert_default(),
                 None => &mut table.unanchored,
             };
-            patterns.push(text, ValueCondition::Regex(Pattern::clone(pattern)), bucket);
+            patterns.push(ValueCondition::Regex(Pattern::clone(pattern)), bucket);
         }
         table.unanchored.build_index();
         table.any.build_index(context);

@@ -17,8 +17,9 @@ use crate::value::http::{HeaderName, HostPort, PathText};
 use crate::value::is_default;
 use crate::value::path::RequestPath;
 use crate::value::path::spelling::Spelling;
+use crate::value::pattern::SearchPattern;
 use response::{ResponseRewrite, ResponseRewriteSpec};
-use substitution::{RewriteError, SearchPattern, Substitution, TemplateChange, TemplateText};
+use substitution::{RewriteError, Substitution, TemplateChange, TemplateText};
 
 /// Rewrites a request before it is forwarded. At most one path field and one host field may be set.
 /// If the path changes, the upstream receives the original in `x-envoy-original-path`.

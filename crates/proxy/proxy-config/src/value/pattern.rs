@@ -2,141 +2,103 @@
 //!
 //! Both are limited in size and match in linear time. For the route index, this module also
 //! extracts the literal prefix and the literal substrings that every match must have.
+//!
+//! An expression is compiled when it is parsed, unless a config of this process already has it. So
+//! a request never waits for a compilation.
 
+mod engine;
+#[cfg(test)]
+mod equivalence_tests;
+mod syntax;
 mod unicode;
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 
-use regex::bytes::{Regex, RegexBuilder};
-use regex_syntax::ParserBuilder;
+use regex_automata::util::captures::Captures;
 use regex_syntax::hir::{Class, ClassBytes, Hir, HirKind};
 
+use super::interner::{Interned, Interner};
 use super::{ValueError, text_form};
 use crate::value::http::PathText;
+use engine::{Matcher, Searcher};
+use syntax::Expression;
+pub(crate) use syntax::PATTERN_SIZE_MAX;
 
-/// The longest regular expression.
-const PATTERN_BYTES_MAX: usize = 1024;
-/// The memory limit of a compiled expression, and of its DFA cache.
-pub(crate) const PATTERN_SIZE_MAX: usize = 256 * 1024;
 /// The maximum number of variables in a template. The route index may branch at each.
 const VARIABLES_MAX: usize = 8;
 
+static PATTERNS: Interner<str, Compiled> = Interner::new();
+static SEARCH_PATTERNS: Interner<str, Searcher> = Interner::new();
+
 /// A regular expression that must match a whole value, in RE2's syntax: no look-around and no
 /// back-references, and so linear time. `\d`, `\w`, `\s` and `.` mean ASCII and bytes.
-#[derive(Debug, Clone)]
-pub struct Pattern {
-    text: Box<str>,
-    whole: Regex,
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pattern(Interned<str, Compiled>);
+
+struct Compiled {
+    matcher: Matcher,
     /// The literal segments that every matching path starts with, such as `/users`, if there are
     /// any.
     head: Option<Box<str>>,
+    literals: Box<[Box<[u8]>]>,
 }
 
 impl Pattern {
     /// The expression as it was written.
     pub fn as_str(&self) -> &str {
-        &self.text
+        self.0.key()
     }
 
     /// Whether all of `value` matches.
     pub fn matches(&self, value: &str) -> bool {
-        self.whole.is_match(value.as_bytes())
+        self.0.matcher.matches(value.as_bytes())
     }
 
     /// The anchored expression, for use in a regex set.
-    pub(crate) fn whole(&self) -> &str {
-        self.whole.as_str()
+    pub(crate) fn whole(&self) -> String {
+        syntax::anchored(self.as_str())
     }
 
     /// The literal prefix of every matching path: whole segments, without a trailing slash.
     pub fn head(&self) -> Option<&str> {
-        self.head.as_deref()
+        self.0.head.as_deref()
     }
-}
 
-/// Compiles an expression within the size limits.
-pub(crate) fn compile_regex(text: &str) -> Result<Regex, ValueError> {
-    if text.len() > PATTERN_BYTES_MAX {
-        let message =
-            format!("the regular expression is longer than {PATTERN_BYTES_MAX} bytes; shorten it");
-        return Err(ValueError::new(message));
+    /// The substrings that every match contains, ignoring ASCII case. They are in lower case.
+    pub(crate) fn literals(&self) -> &[Box<[u8]>] {
+        &self.0.literals
     }
-    let has_word_boundary = |hir: Hir| hir.properties().look_set().contains_word_unicode();
-    if text.contains("(?")
-        && (unicode::needs_tables(text) || parse_hir(text).is_some_and(has_word_boundary))
-    {
-        return Err(ValueError::new(format!(
-            "{text:?} is not a regular expression: Unicode classes, case folding and word \
-             boundaries are not available; remove the flag `u`"
-        )));
-    }
-    build_regex(text).map_err(|error| {
-        ValueError::new(match error {
-            regex::Error::CompiledTooBig(_) => format!(
-                "{text:?} needs more than {} KiB once it is compiled; use smaller repetitions",
-                PATTERN_SIZE_MAX / 1024
-            ),
-            error => format!(
-                "{text:?} is not a regular expression: {}; fix it (RE2 syntax)",
-                last_line(&error.to_string())
-            ),
-        })
-    })
-}
-
-fn build_regex(text: &str) -> Result<Regex, regex::Error> {
-    RegexBuilder::new(text)
-        .unicode(false)
-        .size_limit(PATTERN_SIZE_MAX)
-        .dfa_size_limit(PATTERN_SIZE_MAX)
-        .build()
-}
-
-/// The message of a regex syntax error, without the diagram that precedes it.
-fn last_line(text: &str) -> &str {
-    let line = text.lines().last().unwrap_or(text);
-    line.strip_prefix("error: ").unwrap_or(line)
 }
 
 impl FromStr for Pattern {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        // Compile it unanchored first: `a)|(b` is invalid, but would compile inside the group.
-        compile_regex(text)?;
-        let whole = build_regex(&format!(r"\A(?:{text})\z")).map_err(|_| {
-            ValueError::new(format!(
-                "{text:?} cannot be anchored to match a whole value; remove a trailing comment, \
-                 or make it smaller"
-            ))
-        })?;
-        Ok(Self {
-            text: text.into(),
-            whole,
-            head: head(text),
-        })
+        let compile = || {
+            // Parse it unanchored first: `a)|(b` is invalid, but would parse inside the group.
+            let expression = Expression::parse(text)?;
+            expression.check_anchored()?;
+            Ok(Compiled {
+                matcher: Matcher::new(&expression)?,
+                head: head(&expression.hir),
+                literals: literals(&expression.hir),
+            })
+        };
+        PATTERNS.get_or_compile(text, compile).map(Self)
     }
 }
 
 impl fmt::Display for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        f.write_str(self.as_str())
     }
 }
-
-impl PartialEq for Pattern {
-    fn eq(&self, other: &Self) -> bool {
-        self.text == other.text
-    }
-}
-
-impl Eq for Pattern {}
 
 impl Hash for Pattern {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.text.hash(state);
+        self.as_str().hash(state);
     }
 }
 
@@ -146,15 +108,55 @@ text_form!(
     "^.{1,1024}$"
 );
 
-fn parse_hir(text: &str) -> Option<Hir> {
-    let mut parser = ParserBuilder::new().unicode(false).utf8(false).build();
-    parser.parse(text).ok()
+/// A regular expression that may match anywhere in a value, in RE2's syntax.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SearchPattern(Interned<str, Searcher>);
+
+impl SearchPattern {
+    pub(crate) fn as_str(&self) -> &str {
+        self.0.key()
+    }
+
+    /// The number of groups, including the whole match.
+    pub(crate) fn groups(&self) -> usize {
+        self.0.groups()
+    }
+
+    /// Calls `visit` for each match in `value`, until that fails.
+    pub(crate) fn try_for_each_match<E>(
+        &self,
+        value: &str,
+        visit: impl FnMut(&Captures) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.0.try_for_each(value.as_bytes(), visit)
+    }
 }
 
+impl FromStr for SearchPattern {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let compile = || Searcher::new(&Expression::parse(text)?);
+        SEARCH_PATTERNS.get_or_compile(text, compile).map(Self)
+    }
+}
+
+impl fmt::Display for SearchPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+text_form!(
+    SearchPattern,
+    "A regular expression in RE2 syntax that may match anywhere. Use `^` and `$` to anchor it.",
+    "^.{1,1024}$"
+);
+
 /// See [`Pattern::head`].
-fn head(text: &str) -> Option<Box<str>> {
+fn head(hir: &Hir) -> Option<Box<str>> {
     let mut literal = Vec::new();
-    literal_start(&parse_hir(text)?, &mut literal);
+    literal_start(hir, &mut literal);
     let literal = String::from_utf8(literal).ok()?;
     let end = literal.rfind('/')?;
     literal.starts_with('/').then(|| literal[..end].into())
@@ -174,14 +176,12 @@ fn literal_start(hir: &Hir, out: &mut Vec<u8>) -> bool {
     }
 }
 
-/// The substrings that every match contains, ignoring ASCII case. Returned in lower case.
-pub(crate) fn literals(text: &str) -> Vec<Vec<u8>> {
+/// See [`Pattern::literals`].
+fn literals(hir: &Hir) -> Box<[Box<[u8]>]> {
     let mut pieces = vec![Vec::new()];
-    if let Some(hir) = parse_hir(text) {
-        collect_literals(&hir, &mut pieces);
-    }
+    collect_literals(hir, &mut pieces);
     let pieces = pieces.iter().filter(|piece| !piece.is_empty());
-    pieces.map(|piece| piece.to_ascii_lowercase()).collect()
+    pieces.map(|it| it.to_ascii_lowercase().into()).collect()
 }
 
 /// Extends the last substring, and starts a new one after anything that is not a literal.
@@ -425,6 +425,21 @@ mod tests {
             let error = error::<Pattern>(bad);
             assert!(error.contains(part) && !error.contains('\n'), "{error}");
         }
+    }
+
+    #[test]
+    fn an_expression_is_shared_while_a_config_has_it() {
+        const TEXT: &str = "^/only-in-this-test/(.*)$";
+        let document = format!(
+            "kind: VirtualHost\nname: a\ndomains: [a.test]\nroutes:\n\
+             - match: {{ path_regex: '{TEXT}' }}\n  \
+             redirect: {{ path_regex: {{ pattern: '{TEXT}', substitution: /b }} }}\n"
+        );
+        let config = crate::parse_documents("a.yaml", &document).unwrap();
+        assert!(PATTERNS.get_or_compile(TEXT, || Err(())).is_ok());
+        assert!(SEARCH_PATTERNS.get_or_compile(TEXT, || Err(())).is_ok());
+        drop(config);
+        assert!(!PATTERNS.contains(TEXT) && !SEARCH_PATTERNS.contains(TEXT));
     }
 
     #[test]

@@ -2,8 +2,10 @@
 //!
 //! Each expression is indexed by its rarest literal, after Russ Cox, "Regular Expression Matching
 //! in the Wild" (`FilteredRE2`). Expressions that share a literal, or have none, are matched as a
-//! regex set.
+//! regex set. Hosts and versions with the same expressions share the index, and a changed index
+//! keeps the sets whose members are unchanged.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
@@ -12,7 +14,8 @@ use regex::bytes::{RegexSet, RegexSetBuilder};
 use super::{Bucket, Candidates, Search};
 use crate::matching::HashMap;
 use crate::matching::value::ValueCondition;
-use crate::value::pattern::{PATTERN_SIZE_MAX, literals};
+use crate::value::interner::{Interned, Interner};
+use crate::value::pattern::PATTERN_SIZE_MAX;
 
 /// Fewer expressions are all tried.
 const INDEXED_FROM: usize = 4;
@@ -25,17 +28,17 @@ const SET_SIZE_MAX: usize = 64 * PATTERN_SIZE_MAX;
 /// inputs longer than this, sets are skipped and all their members are candidates.
 const TEXT_BYTES_MAX: usize = 1024;
 
+static INDEXES: Interner<[ValueCondition], Index> = Interner::new();
+static SETS: Interner<[ValueCondition], Vec<RegexSet>> = Interner::new();
+
 /// Routes indexed by regular expression.
 #[derive(Debug, Default)]
 pub(crate) struct Patterns {
     buckets: Vec<(ValueCondition, Bucket)>,
-    /// The source of each expression, kept until the index is built.
-    texts: Vec<Box<str>>,
-    /// Boxed, because most instances have too few expressions for an index.
-    index: Option<Box<Index>>,
+    /// Most instances have too few expressions for an index.
+    index: Option<Interned<[ValueCondition], Index>>,
 }
 
-#[derive(Debug)]
 struct Index {
     /// A case-insensitive search whose pattern ids index `groups`.
     literals: AhoCorasick,
@@ -44,32 +47,30 @@ struct Index {
 }
 
 /// Expressions that share their rarest literal.
-#[derive(Debug)]
 struct Group {
     /// The indexes of their buckets.
     members: Vec<usize>,
-    /// The same expressions in the same order; empty if there are few.
-    sets: Vec<RegexSet>,
+    /// The same expressions in the same order, unless there are few.
+    sets: Option<Interned<[ValueCondition], Vec<RegexSet>>>,
 }
 
 impl Patterns {
-    /// Adds the routes for `condition`, whose regular expression is `text`.
-    pub(crate) fn push(
-        &mut self,
-        text: impl Into<Box<str>>,
-        condition: ValueCondition,
-        bucket: Bucket,
-    ) {
+    /// Adds the routes for a `regex` or `contains` condition.
+    pub(crate) fn push(&mut self, condition: ValueCondition, bucket: Bucket) {
         self.buckets.push((condition, bucket));
-        self.texts.push(text.into());
     }
 
     /// Builds the index. Call it after the last `push`.
     pub(crate) fn build_index(&mut self) {
-        let texts = std::mem::take(&mut self.texts);
-        if texts.len() >= INDEXED_FROM {
-            self.index = Index::new(&texts, SET_SIZE_MAX).map(Box::new);
+        if self.buckets.len() < INDEXED_FROM {
+            return;
         }
+        // The same conditions must give the same key, in whatever order they were pushed.
+        self.buckets
+            .sort_by_cached_key(|(condition, _)| source(condition));
+        let conditions = Vec::from_iter(self.buckets.iter().map(|(it, _)| it.clone()));
+        let compile = || Index::new(&conditions, SET_SIZE_MAX).ok_or(());
+        self.index = INDEXES.get_or_compile(&conditions[..], compile).ok();
     }
 
     /// Tries the routes whose expression matches.
@@ -90,8 +91,8 @@ impl Patterns {
 
 impl Index {
     /// `None` if there are too many literals for the automaton.
-    fn new(texts: &[Box<str>], set_size_max: usize) -> Option<Self> {
-        let literals: Vec<_> = texts.iter().map(|text| literals(text)).collect();
+    fn new(conditions: &[ValueCondition], set_size_max: usize) -> Option<Self> {
+        let literals: Vec<_> = conditions.iter().map(literals).collect();
         let literals: Vec<_> = literals
             .iter()
             .map(|of_pattern| pieces(of_pattern))
@@ -107,7 +108,7 @@ impl Index {
             let rarest = pieces_of_pattern.iter().min_by_key(cost);
             members.entry(rarest).or_default().push(at);
         }
-        let group = |members| Group::new(members, texts, set_size_max);
+        let group = |members| Group::new(members, conditions, set_size_max);
         let without_literal = group(members.remove(&None).unwrap_or_default());
         let literals = AhoCorasick::builder()
             .ascii_case_insensitive(true)
@@ -133,30 +134,57 @@ impl Index {
     }
 }
 
+/// The expression that finds the values of a `regex` or `contains` condition.
+fn source(condition: &ValueCondition) -> String {
+    match condition {
+        ValueCondition::Regex(pattern) => pattern.whole(),
+        ValueCondition::Contains(text) => regex::escape(text),
+        _ => String::new(),
+    }
+}
+
+/// The substrings that every value of the condition contains, in lower case. None is empty.
+fn literals(condition: &ValueCondition) -> Cow<'_, [Box<[u8]>]> {
+    match condition {
+        ValueCondition::Regex(pattern) => pattern.literals().into(),
+        ValueCondition::Contains(text) if !text.is_empty() => {
+            Cow::Owned(vec![text.as_bytes().to_ascii_lowercase().into()])
+        }
+        _ => Cow::Borrowed(&[]),
+    }
+}
+
 /// The substrings of `literals` that can be indexed.
-fn pieces(literals: &[Vec<u8>]) -> BTreeSet<&[u8]> {
+fn pieces(literals: &[Box<[u8]>]) -> BTreeSet<&[u8]> {
     let all = literals.iter();
     all.flat_map(|literal| literal.windows(literal.len().min(LITERAL_BYTES_MAX)))
         .collect()
 }
 
 impl Group {
-    fn new(members: Vec<usize>, texts: &[Box<str>], size_max: usize) -> Self {
-        let patterns: Vec<_> = members.iter().map(|at| &*texts[*at]).collect();
-        let size = size_max.min(patterns.len() * PATTERN_SIZE_MAX);
-        let sets = (patterns.len() >= INDEXED_FROM).then(|| sets(&patterns, size));
+    fn new(members: Vec<usize>, conditions: &[ValueCondition], size_max: usize) -> Self {
+        let own = Vec::from_iter(members.iter().map(|at| conditions[*at].clone()));
+        let compile = || {
+            let size = size_max.min(own.len() * PATTERN_SIZE_MAX);
+            sets(&Vec::from_iter(own.iter().map(source)), size).ok_or(())
+        };
+        let sets = (own.len() >= INDEXED_FROM).then(|| SETS.get_or_compile(&own[..], compile));
         Self {
             members,
-            sets: sets.flatten().unwrap_or_default(),
+            sets: sets.and_then(Result::ok),
         }
     }
 
     fn candidates(&self, text: &str, visit: &mut dyn FnMut(usize)) {
-        if self.sets.is_empty() || text.len() > TEXT_BYTES_MAX {
+        let Some(sets) = self
+            .sets
+            .as_deref()
+            .filter(|_| text.len() <= TEXT_BYTES_MAX)
+        else {
             return self.members.iter().copied().for_each(visit);
-        }
+        };
         let mut members = &self.members[..];
-        for set in &self.sets {
+        for set in sets {
             for at in set.matches(text.as_bytes()) {
                 visit(members[at]);
             }
@@ -167,7 +195,7 @@ impl Group {
 
 /// Builds regex sets within the size limit, halving as needed; `None` if a single expression
 /// exceeds it.
-fn sets(texts: &[&str], size: usize) -> Option<Vec<RegexSet>> {
+fn sets(texts: &[String], size: usize) -> Option<Vec<RegexSet>> {
     let set = RegexSetBuilder::new(texts)
         .unicode(false)
         .size_limit(size)
@@ -198,21 +226,46 @@ mod tests {
         found
     }
 
+    fn regex(text: &str) -> ValueCondition {
+        ValueCondition::Regex(text.parse().unwrap())
+    }
+
+    #[test]
+    fn an_index_and_its_unchanged_sets_are_shared_until_they_are_unused() {
+        let indexed = |texts: [&str; 5]| {
+            let mut patterns = Patterns::default();
+            for text in texts {
+                patterns.push(regex(text), Bucket::default());
+            }
+            patterns.build_index();
+            patterns.index.unwrap()
+        };
+        let first = indexed(["[k-p]", "[l-p]", "[m-p]", "[n-p]", "old"]);
+        assert_eq!(first, indexed(["old", "[l-p]", "[k-p]", "[m-p]", "[n-p]"]));
+        let changed = indexed(["[k-p]", "[l-p]", "[m-p]", "[n-p]", "new"]);
+        assert_ne!(first, changed);
+        assert_eq!(first.without_literal.sets, changed.without_literal.sets);
+        let key = first.key().to_vec();
+        assert!(SETS.contains(&key[..4]));
+        drop((first, changed));
+        assert!(!INDEXES.contains(&key) && !SETS.contains(&key[..4]));
+    }
+
     #[test]
     fn an_oversized_set_is_split() {
-        let texts = (0..40).map(|at| format!("^[xy]{{{}}}$", 50 + at).into());
+        let texts = (0..40).map(|at| regex(&format!("^[xy]{{{}}}$", 50 + at)));
         let index = Index::new(&texts.collect::<Vec<_>>(), 16 * 1024).unwrap();
-        let count = index.without_literal.sets.len();
+        let count = index.without_literal.sets.as_ref().unwrap().len();
         assert!(count > 2, "{count}");
         for at in [0, 17, 39] {
             assert_eq!(candidates(&index, &"x".repeat(50 + at)), [at]);
         }
-        assert!(sets(&["a"], 10).is_none());
+        assert!(sets(&["a".to_owned()], 10).is_none());
     }
 
     #[test]
     fn a_long_input_is_prefiltered_by_the_rarest_literal() {
-        let texts = (0..500).map(|at| format!("(?i).*tenant=[a-z]+(-t{at};)+.*").into());
+        let texts = (0..500).map(|at| regex(&format!("(?i).*tenant=[a-z]+(-t{at};)+.*")));
         let index = Index::new(&texts.collect::<Vec<_>>(), SET_SIZE_MAX).unwrap();
         let cookies = "tenant=x; ".repeat(TEXT_BYTES_MAX);
         assert!(candidates(&index, &cookies).is_empty());
@@ -224,8 +277,9 @@ mod tests {
     fn nested_long_literals_stay_small_and_distinct() {
         let nested = (1..60).map(|length| "a".repeat(length));
         let long = (0..20).map(|at| format!("{0}-{at}-{0}", "a".repeat(500)));
-        let texts: Vec<_> = long.chain(nested).map(Box::from).collect();
-        let index = Index::new(&texts, SET_SIZE_MAX).unwrap();
+        let texts: Vec<_> = long.chain(nested).map(Box::<str>::from).collect();
+        let conditions = Vec::from_iter(texts.iter().cloned().map(ValueCondition::Contains));
+        let index = Index::new(&conditions, SET_SIZE_MAX).unwrap();
         let bytes = index.literals.memory_usage();
         assert!(bytes < 100_000, "{bytes}");
         let found = candidates(&index, &texts[17]);
@@ -265,7 +319,7 @@ mod tests {
             patterns in prop::collection::vec(expression(), 1..16),
             texts in prop::collection::vec("[abABéÉ]{0,4}", 64),
         ) {
-            let wholes: Vec<_> = patterns.iter().map(|pattern| pattern.whole().into()).collect();
+            let wholes: Vec<_> = patterns.iter().cloned().map(ValueCondition::Regex).collect();
             let index = Index::new(&wholes, SET_SIZE_MAX).unwrap();
             for text in texts {
                 let matches = |at: &usize| patterns[*at].matches(&text);

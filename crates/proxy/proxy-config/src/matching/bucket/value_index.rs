@@ -53,13 +53,8 @@ impl ByValue {
             ValueCondition::Present => self.present = bucket,
             ValueCondition::Prefix(text) => self.prefix.insert(text, bucket),
             ValueCondition::Suffix(text) => self.suffix.insert(text, bucket),
-            ValueCondition::Contains(text) => {
-                self.patterns
-                    .push(regex::escape(text), condition.clone(), bucket)
-            }
-            ValueCondition::Regex(pattern) => {
-                self.patterns
-                    .push(pattern.whole(), condition.clone(), bucket)
+            ValueCondition::Contains(_) | ValueCondition::Regex(_) => {
+                self.patterns.push(condition.clone(), bucket)
             }
         }
     }

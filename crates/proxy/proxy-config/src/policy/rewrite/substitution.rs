@@ -8,11 +8,9 @@ use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
-use regex::bytes::Regex;
-
 use crate::value::path::spelling::Rewritten;
 use crate::value::path::{EscapedSlashes, RequestPath, normalize_path};
-use crate::value::pattern::{PathTemplate, Segment, compile_regex, split_segment};
+use crate::value::pattern::{PathTemplate, SearchPattern, Segment, split_segment};
 use crate::value::{ValueError, text_form};
 
 /// The maximum length of a rewritten path.
@@ -36,44 +34,6 @@ pub enum RewriteError {
     InvalidPath,
 }
 
-/// A regular expression that may match anywhere in a value, in RE2's syntax.
-#[derive(Debug, Clone)]
-pub struct SearchPattern {
-    text: Box<str>,
-    regex: Regex,
-}
-
-impl FromStr for SearchPattern {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
-        Ok(Self {
-            text: text.into(),
-            regex: compile_regex(text)?,
-        })
-    }
-}
-
-impl fmt::Display for SearchPattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl PartialEq for SearchPattern {
-    fn eq(&self, other: &Self) -> bool {
-        self.text == other.text
-    }
-}
-
-impl Eq for SearchPattern {}
-
-text_form!(
-    SearchPattern,
-    "A regular expression in RE2 syntax that may match anywhere. Use `^` and `$` to anchor it.",
-    "^.{1,1024}$"
-);
-
 /// Replaces every match of an expression (Envoy's `regex_rewrite`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Substitution {
@@ -91,7 +51,7 @@ enum Piece {
 impl Substitution {
     /// The expression to search for.
     pub fn pattern(&self) -> &str {
-        &self.pattern.text
+        self.pattern.as_str()
     }
 
     /// The replacement, as it is written in the config.
@@ -127,7 +87,7 @@ impl Substitution {
             let group = rest.next().and_then(|digit| digit.to_digit(10));
             let group = group.ok_or("a `\\` without a digit; write \\1 for the first group")?;
             let group = group as usize;
-            let groups = pattern.regex.captures_len();
+            let groups = pattern.groups();
             if group >= groups {
                 return Err(format!(
                     "the expression has no group {group}; it has {}",
@@ -154,27 +114,28 @@ impl Substitution {
         path: &'a RequestPath<'_>,
     ) -> Result<Cow<'a, str>, RewriteError> {
         let mut result = Rewritten::new(path);
-        let mut end = 0;
-        let matches = self.pattern.regex.captures_iter(path.normalized.as_bytes());
-        for (count, found) in matches.enumerate() {
+        let (mut end, mut count) = (0, 0);
+        self.pattern.try_for_each_match(&path.normalized, |found| {
             if count == MATCHES_MAX {
                 return Err(RewriteError::TooManyMatches);
             }
-            let whole = found.get(0).ok_or(RewriteError::InvalidPath)?.range();
+            count += 1;
+            let whole = found.get_match().ok_or(RewriteError::InvalidPath)?.range();
             result.push_part(end..whole.start);
             end = whole.end;
             for part in &self.parts {
                 match part {
                     Piece::Text(text) => result.push_text(text),
                     Piece::Group(group) => {
-                        result.push_part(found.get(*group).map_or(0..0, |group| group.range()));
+                        result.push_part(found.get_group(*group).map_or(0..0, |it| it.range()));
                     }
                 }
             }
             if result.len() > PATH_BYTES_MAX {
                 return Err(RewriteError::TooLong);
             }
-        }
+            Ok(())
+        })?;
         if end == 0 && result.len() == 0 {
             return Ok(Cow::Borrowed(path.full()));
         }

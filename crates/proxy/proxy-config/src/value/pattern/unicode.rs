@@ -3,13 +3,11 @@
 //! Skein 0.1 and 0.2 have no such tables and refuse these expressions. The validator of JSON Schemas
 //! links the tables in, which must not change what a route accepts.
 
-use regex_syntax::ast::parse::Parser;
 use regex_syntax::ast::{Ast, ClassSet, ClassSetItem, Flag, Flags};
 
 /// Whether a named class or case folding is in the scope of `(?u)`.
-pub(super) fn needs_tables(text: &str) -> bool {
-    let ast = Parser::new().parse(text);
-    ast.is_ok_and(|ast| Mode::default().needs_tables(&ast))
+pub(super) fn needs_tables(ast: &Ast) -> bool {
+    Mode::default().needs_tables(ast)
 }
 
 #[derive(Clone, Copy, Default)]
