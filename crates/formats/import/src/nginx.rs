@@ -16,6 +16,7 @@ mod locations;
 mod pattern;
 mod request;
 mod route;
+mod search;
 mod stream;
 mod syntax;
 mod tables;
@@ -89,21 +90,82 @@ pub fn convert_nginx(
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    fn work(text: &str) -> usize {
+        let inputs = [("a.conf", text)];
+        let (loader, mut main) = Loader::load(&inputs, Environment::default()).unwrap();
+        directives::check(&mut main).unwrap();
+        let options = Options::default();
+        let mut cx = Context::new(&loader, &options);
+        http::convert(main.get("http").unwrap(), &mut cx).unwrap();
+        cx.work
+    }
 
     #[test]
     fn the_work_for_a_redirect_map_is_linear() {
         let [one, two, three] = [200, 400, 600].map(|count| {
             let entries = String::from_iter((100..100 + count).map(|it| format!("/{it} /a{it};")));
-            let text = format!("map $uri $a {{ {entries} }} server {{ return 301 $a; }}");
-            let inputs = [("a.conf", text.as_str())];
-            let (loader, mut main) = Loader::load(&inputs, Environment::default()).unwrap();
-            directives::check(&mut main).unwrap();
-            let options = Options::default();
-            let mut cx = Context::new(&loader, &options);
-            http::convert(main.get("http").unwrap(), &mut cx).unwrap();
-            cx.work
+            work(&format!(
+                "map $uri $a {{ {entries} }} server {{ return 301 $a; }}"
+            ))
         });
         assert_eq!(three - two, two - one);
+    }
+
+    #[test]
+    fn the_work_for_rewrite_rules_is_linear() {
+        for (open, flag, close) in [
+            ("", "permanent", ""),
+            ("", "last", ""),
+            ("location / {", "break", "}"),
+        ] {
+            let [one, two, three] = [100, 200, 300].map(|count| {
+                let rule = |it| format!("rewrite ^/old{it}/(.*)$ /new{it}/$1 {flag};");
+                let rules = String::from_iter((100..100 + count).map(rule));
+                work(&format!("server {{ root /srv; {open} {rules} {close} }}"))
+            });
+            assert_eq!(three - two, two - one, "{flag}");
+        }
+    }
+
+    fn script() -> impl Strategy<Value = String> {
+        let rule = concat!(
+            r"rewrite (\^/a|\^/b|\^/a/b|/b|\^/\(a\|b\))(/\(\.\*\))?\$? /(a|b|c)(/\$1)?",
+            "( last| break| permanent| permanent)?;\n",
+        );
+        let others = vec![
+            "set $v $1;\n",
+            "if ($http_x = 1) { return 403; }\n",
+            "if ($arg_a) { rewrite ^/b /a; rewrite ^/c /b last; }\n",
+        ];
+        let others = prop::sample::select(others).prop_map(str::to_owned);
+        prop::collection::vec(prop_oneof![5 => rule, 1 => others], 0..5).prop_map(|it| it.concat())
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(96))]
+
+        #[test]
+        fn passing_over_failed_rules_changes_no_output(
+            [server, location] in [script(), script()],
+            slashes in "on|off",
+            end in "return 200 /;|return 301 /c;|deny all;",
+        ) {
+            let text = format!(
+                "server {{ merge_slashes {slashes};\n{server}\
+                 location /a {{\n{location} proxy_pass http://127.0.0.1:1; }}\n\
+                 location / {{ {end} }} }}"
+            );
+            let [fast, plain] = [false, true].map(|repeats| {
+                search::REPEATS_RULES.set(repeats);
+                let (inputs, options) = ([("a.conf", text.as_str())], Options::default());
+                let result = convert_nginx(&inputs, Environment::default(), &options, &|_| Ok(()));
+                result.map(|it| (it.yaml, it.findings)).unwrap()
+            });
+            prop_assert_eq!(fast, plain, "{}", text);
+        }
     }
 }

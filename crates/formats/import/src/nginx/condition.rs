@@ -1,4 +1,4 @@
-//! The conditions that routes can express, and the search through their outcomes.
+//! The conditions that routes can express, and the requests that meet them.
 
 use std::rc::Rc;
 
@@ -143,14 +143,14 @@ pub(super) struct Region {
 }
 
 impl Region {
-    fn all() -> Self {
+    pub(super) fn all() -> Self {
         Self {
             paths: Paths::Prefix("/".into()),
             others: Vec::new(),
         }
     }
 
-    fn implies(&self, test: &Test) -> bool {
+    pub(super) fn implies(&self, test: &Test) -> bool {
         if let Test::Path(paths) = test
             && paths.covers(&self.paths)
         {
@@ -171,7 +171,7 @@ impl Region {
     }
 
     /// `None` if no request remains. The test is not implied.
-    fn narrowed(&self, test: &Test) -> Option<Self> {
+    pub(super) fn narrowed(&self, test: &Test) -> Option<Self> {
         let (mut others, mut test) = (self.others.clone(), test.clone());
         // Paths that cannot be combined into one condition remain two.
         if let Test::Path(paths) = &test
@@ -244,128 +244,5 @@ impl Region {
         }
         fields["parts"] = parts.into();
         without_defaults(fields)
-    }
-}
-
-#[derive(Debug)]
-enum Step {
-    /// Earlier outcomes decide the test.
-    Known(bool),
-    Passed(Test, Region),
-    Failed(Test),
-    /// Stands for the failed tests of this many entries at the start of the named list.
-    Skipped(String, usize),
-}
-
-/// A run's place in a list of tests.
-pub(super) struct List {
-    /// The position of its first step.
-    start: usize,
-    pub(super) skipped: usize,
-}
-
-/// A depth-first search. Each run repeats the tests of the previous one up to the last that was
-/// assumed to pass, and fails that. So the runs come in the order of first-match routes, and a
-/// route needs only the tests that passed.
-#[derive(Debug)]
-pub(super) struct Search {
-    steps: Vec<Step>,
-    position: usize,
-    pub(super) region: Region,
-}
-
-impl Search {
-    pub(super) fn new() -> Self {
-        Self {
-            steps: Vec::new(),
-            position: 0,
-            region: Region::all(),
-        }
-    }
-
-    pub(super) fn is_repeating(&self) -> bool {
-        self.position < self.steps.len()
-    }
-
-    pub(super) fn test(&mut self, test: &Test) -> bool {
-        if !self.is_repeating() {
-            self.steps.push(self.decide(test));
-        }
-        self.position += 1;
-        match &self.steps[self.position - 1] {
-            Step::Known(outcome) => *outcome,
-            Step::Failed(_) | Step::Skipped(..) => false,
-            Step::Passed(_, region) => {
-                self.region = region.clone();
-                true
-            }
-        }
-    }
-
-    /// Starts on a list of tests, of which the first that passes decides. A run need not repeat
-    /// those that [`Self::skip`] has dropped, which would take quadratic time.
-    pub(super) fn enter_list(&mut self, name: &str) -> List {
-        let skipped = |steps: &[Step]| {
-            let count = steps.iter().rev().find_map(|step| match step {
-                Step::Skipped(list, count) if list == name => Some(*count),
-                _ => None,
-            });
-            count.unwrap_or(0)
-        };
-        if !self.is_repeating() {
-            let count = skipped(&self.steps);
-            self.steps.push(Step::Skipped(name.to_owned(), count));
-        }
-        self.position += 1;
-        List {
-            start: self.position,
-            skipped: skipped(&self.steps[..self.position]),
-        }
-    }
-
-    /// Drops the tests of the first `count` entries, if they fail in all remaining runs.
-    pub(super) fn skip(&mut self, list: &List, count: usize) {
-        let is_final = |step: &Step| !matches!(step, Step::Passed(..));
-        if !self.is_repeating() && self.steps[list.start..].iter().all(is_final) {
-            self.steps.truncate(list.start);
-            self.position = list.start;
-            if let Some(Step::Skipped(_, skipped)) = self.steps.last_mut() {
-                *skipped = count;
-            }
-        }
-    }
-
-    fn decide(&self, test: &Test) -> Step {
-        if self.region.implies(test) {
-            return Step::Known(true);
-        }
-        let failed = || {
-            self.steps.iter().filter_map(|it| {
-                if let Step::Failed(test) = it {
-                    Some(test)
-                } else {
-                    None
-                }
-            })
-        };
-        match self.region.narrowed(test) {
-            None => Step::Known(false),
-            _ if failed().any(|it| it == test) => Step::Known(false),
-            Some(region) if failed().any(|it| region.implies(it)) => Step::Known(false),
-            Some(region) if region == self.region => Step::Known(true),
-            Some(region) => Step::Passed(test.clone(), region),
-        }
-    }
-
-    /// Prepares the next run, if there is one.
-    pub(super) fn advance(&mut self) -> bool {
-        (self.position, self.region) = (0, Region::all());
-        while let Some(step) = self.steps.pop() {
-            if let Step::Passed(test, _) = step {
-                self.steps.push(Step::Failed(test));
-                return true;
-            }
-        }
-        false
     }
 }

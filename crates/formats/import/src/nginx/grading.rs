@@ -3,12 +3,14 @@
 //! A test is harmless only if both outcomes lead to the same routes, apart from caching, compression
 //! and logging. Otherwise the requests that it may misjudge are refused, or the import is blocked.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::Range;
 
 use serde_json::{Value, json};
 
 use super::condition::{Region, Test};
 use super::directives::finding;
+use super::search::RulesId;
 use super::syntax::Directive;
 use crate::finding::Finding;
 use crate::finding::Impact::{Behavior, Security};
@@ -92,12 +94,27 @@ struct Uses<'a> {
     at: &'a Directive,
     /// The indexes of the runs in which the test failed, and of those in which it passed.
     runs: [Vec<usize>; 2],
+    /// The uses by rules that later runs pass over.
+    repeats: Vec<Repeat>,
+}
+
+/// A use that counts for each run from `first_run` on that passes over the same list of rules.
+struct Repeat {
+    outcome: bool,
+    rules: RulesId,
+    first_run: usize,
 }
 
 /// The inexact tests of one server, and where they lead.
 #[derive(Default)]
 pub(super) struct Grading<'a> {
-    tests: BTreeMap<Key, Uses<'a>>,
+    /// The index of each test in `uses`.
+    tests: BTreeMap<Key, usize>,
+    uses: Vec<Uses<'a>>,
+    /// The tests of the current rule, as indexes in `uses`, with their outcomes.
+    of_rule: Vec<(usize, bool)>,
+    /// The last run that has passed over each list of rules.
+    last_runs: HashMap<RulesId, usize>,
     /// The conditions besides the path, and the route without its harmless fields.
     runs: Vec<(Vec<Test>, Value)>,
 }
@@ -113,42 +130,94 @@ impl<'a> Grading<'a> {
         let entry = self
             .tests
             .entry((std::ptr::from_ref(at), kind, operand.to_owned()));
-        let uses = entry.or_insert_with(|| Uses {
-            at,
-            runs: [Vec::new(), Vec::new()],
+        let index = *entry.or_insert_with(|| {
+            self.uses.push(Uses {
+                at,
+                runs: [Vec::new(), Vec::new()],
+                repeats: Vec::new(),
+            });
+            self.uses.len() - 1
         });
-        uses.runs[usize::from(outcome)].push(self.runs.len());
+        self.uses[index].runs[usize::from(outcome)].push(self.runs.len());
+        self.of_rule.push((index, outcome));
+    }
+
+    pub(super) fn begin_rule(&mut self) {
+        self.of_rule.clear();
+    }
+
+    /// Later runs pass over the current rule, so [`Self::repeat`] must stand for its tests.
+    pub(super) fn keep_rule(&mut self, rules: RulesId) {
+        for &(index, outcome) in &self.of_rule {
+            self.uses[index].repeats.push(Repeat {
+                outcome,
+                rules,
+                first_run: self.runs.len() + 1,
+            });
+        }
+    }
+
+    /// Records the tests of all kept rules of a list for the current run.
+    pub(super) fn repeat(&mut self, rules: RulesId) {
+        self.last_runs.insert(rules, self.runs.len());
     }
 
     pub(super) fn end_run(&mut self, region: &Region, route: &Value) {
         self.runs.push((region.others.clone(), essentials(route)));
+        self.of_rule.clear();
     }
 
-    fn decides(&self, key: &Key, uses: &Uses<'_>) -> bool {
+    /// The runs in which a test had this outcome, once for each use.
+    fn runs_with(&self, uses: &Uses<'_>, outcome: bool) -> Vec<Range<usize>> {
+        let repeats = uses.repeats.iter().filter(|it| it.outcome == outcome);
+        let repeats =
+            repeats.filter_map(|it| Some(it.first_run..self.last_runs.get(&it.rules)? + 1));
+        let single = uses.runs[usize::from(outcome)].iter().map(|&it| it..it + 1);
+        single.chain(repeats).collect()
+    }
+
+    /// The runs whose route has a filter or refuses its requests, in ascending order.
+    fn guarded_runs(&self) -> Vec<usize> {
+        let is_guarded = |index: &usize| {
+            let (_, route) = &self.runs[*index];
+            route["filters"].is_array() || route["respond"]["status"].as_u64() >= Some(400)
+        };
+        (0..self.runs.len()).filter(is_guarded).collect()
+    }
+
+    fn decides(&self, key: &Key, uses: &Uses<'_>, guarded: &[usize]) -> bool {
         let (_, kind, operand) = key;
+        let ranges = [false, true].map(|outcome| self.runs_with(uses, outcome));
+        // Every location is such a test, and applications that need it rarely guard any.
+        if *kind == Approximation::MergedSlashes {
+            return ranges.iter().flatten().any(|range| {
+                let next = guarded.get(guarded.partition_point(|it| *it < range.start));
+                next.is_some_and(|it| range.contains(it))
+            });
+        }
+        let count = |ranges: &[Range<usize>]| ranges.iter().map(Range::len).sum::<usize>();
+        if count(&ranges[0]) != count(&ranges[1]) {
+            return true;
+        }
         let is_own = |test: &Test| matches!(test, Test::Part(_, all) if all[0].text == *operand);
-        let [failed, passed] = uses.runs.each_ref().map(|indexes| {
+        let [failed, passed] = ranges.map(|ranges| {
+            let mut indexes = Vec::from_iter(ranges.into_iter().flatten());
+            indexes.sort_unstable();
             let runs = indexes.iter().filter_map(|it| self.runs.get(*it));
             Vec::from_iter(runs.map(|(tests, route)| {
                 (Vec::from_iter(tests.iter().filter(|it| !is_own(it))), route)
             }))
         });
-        // Every location is such a test, and applications that need it rarely guard any.
-        if *kind == Approximation::MergedSlashes {
-            let is_guarded = |route: &Value| {
-                route["filters"].is_array() || route["respond"]["status"].as_u64() >= Some(400)
-            };
-            return failed.iter().chain(&passed).any(|it| is_guarded(it.1));
-        }
         failed != passed
     }
 
     /// Reports each test, and puts the routes that refuse requests before the host's own.
     pub(super) fn finish(self, host: &mut Value, findings: &mut HashSet<Finding>) {
-        let mut refused = Vec::new();
-        for (key, uses) in &self.tests {
-            let difference = key.1.difference();
-            let (impact, text) = match (self.decides(key, uses), key.1.unusual_requests()) {
+        let (mut refused, guarded) = (Vec::new(), self.guarded_runs());
+        for (key, index) in &self.tests {
+            let (uses, difference) = (&self.uses[*index], key.1.difference());
+            let (impact, text) = match (self.decides(key, uses, &guarded), key.1.unusual_requests())
+            {
                 (false, _) => (Behavior, difference.to_owned()),
                 (true, None) => (
                     Security,

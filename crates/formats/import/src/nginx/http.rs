@@ -5,11 +5,12 @@ use std::collections::{HashMap, HashSet};
 use proxy_config::Authority;
 use serde_json::{Value, json};
 
-use super::condition::{Paths, Region, Search};
+use super::condition::{Paths, Region};
 use super::context::Context;
 use super::listen::{Socket, sockets};
 use super::request::{Request, Site};
 use super::route::Route;
+use super::search::Search;
 use super::syntax::Directive;
 use crate::finding::Impact::{Behavior, Routing, Security};
 use crate::value::{unique, without_defaults};

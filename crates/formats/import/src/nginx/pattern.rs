@@ -96,6 +96,11 @@ impl Regex {
         (self.text == escape(&self.start)).then_some(self.start.as_str())
     }
 
+    /// No shorter value matches.
+    pub(super) fn length_min(&self) -> usize {
+        self.hir.properties().minimum_len().unwrap_or(0)
+    }
+
     /// What may follow `prefix` in a match: the Antimirov derivative.
     pub(super) fn after(&self, prefix: &str) -> Result<Remainder, String> {
         if !self.start.starts_with(prefix) && !prefix.starts_with(&self.start) {

@@ -19,12 +19,13 @@ use std::collections::HashMap;
 use serde_json::{Value, json};
 
 use super::access::deny_all;
-use super::condition::{Paths, Search, Test};
+use super::condition::{Paths, Test};
 use super::context::Context;
 use super::grading::Approximation;
 use super::listen::Socket;
 use super::locations::{self, Role};
 use super::route::{Route, respond};
+use super::search::Search;
 use super::syntax::{Directive, Scope};
 use super::template::{Part, Template};
 use crate::finding::Impact::{self, Routing, Security};

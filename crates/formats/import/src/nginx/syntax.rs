@@ -81,6 +81,10 @@ impl Directive {
         positions.filter_map(|it| self.children().get(*it))
     }
 
+    pub(super) fn nth(&self, name: &str, index: usize) -> Option<&Self> {
+        self.children().get(*self.positions.get(name)?.get(index)?)
+    }
+
     pub(super) fn get(&self, name: &str) -> Option<&Self> {
         self.all(name).next()
     }

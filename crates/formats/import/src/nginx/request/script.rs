@@ -29,12 +29,14 @@ const EXTENSIONS_MAX: usize = 16;
 
 impl<'a> Request<'_, 'a> {
     pub(super) fn script(&mut self, block: &'a Directive) -> Result<Flow, String> {
-        for directive in block.all(SCRIPT) {
+        let mut next = 0;
+        while let Some(directive) = block.nth(SCRIPT, next) {
+            next += 1;
             let previous = std::mem::replace(&mut self.at, directive);
             let flow = match &*directive.name {
                 "if" if self.holds(directive)? => self.enter_if(directive)?,
-                "rewrite" if self.is_match(&self.state.uri.clone(), directive.arg(0), false)? => {
-                    self.rewrite(directive)?
+                "rewrite" if let Some(rule) = self.find_rule(block, &mut next)? => {
+                    self.rewrite(rule)?
                 }
                 "return" => Flow::Reply(self.reply(directive)?),
                 "break" => Flow::Break,
@@ -51,6 +53,34 @@ impl<'a> Request<'_, 'a> {
             }
         }
         Ok(Flow::Next)
+    }
+
+    /// Tries the consecutive `rewrite` rules from the one before `next`, and moves `next` past those
+    /// that it has tried. Returns the first that matches.
+    fn find_rule(
+        &mut self,
+        block: &'a Directive,
+        next: &mut usize,
+    ) -> Result<Option<&'a Directive>, String> {
+        let (first, uri) = (*next - 1, self.state.uri.clone());
+        let rules = self.search.enter_rules();
+        *next = first + rules.failed;
+        if rules.failed > 0 {
+            self.cx.grading.repeat(rules.id);
+            self.clear_groups();
+        }
+        while let Some(rule) = block.nth(SCRIPT, *next).filter(|it| it.name == "rewrite") {
+            *next += 1;
+            self.at = rule;
+            self.cx.grading.begin_rule();
+            if self.is_match(&uri, rule.arg(0), false)? {
+                return Ok(Some(rule));
+            }
+            if self.search.pass_over(&rules, *next - first) {
+                self.cx.grading.keep_rule(rules.id);
+            }
+        }
+        Ok(None)
     }
 
     fn set(&mut self, directive: &Directive) -> Result<(), String> {

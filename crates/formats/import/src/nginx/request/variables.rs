@@ -304,7 +304,7 @@ impl<'a> Request<'_, 'a> {
         Ok(is_match)
     }
 
-    fn clear_groups(&mut self) {
+    pub(super) fn clear_groups(&mut self) {
         self.state
             .variables
             .retain(|name, _| name.parse::<u8>().is_err());
