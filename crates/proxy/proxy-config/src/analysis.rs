@@ -10,4 +10,5 @@ pub use crate::kind::virtual_host::service_hosts::{domains, is_service_host, ser
 pub use crate::matching::table::RouteTable;
 pub use crate::matching::value::encoded;
 pub use crate::pipeline::compile::authorization::unlinked_policy;
+pub use crate::pipeline::indexed::IndexedSet;
 pub use crate::value::selector::{covers, may_overlap};

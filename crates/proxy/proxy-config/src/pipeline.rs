@@ -6,7 +6,8 @@
 //! 4. `compile` selects the part that one node runs.
 //!
 //! `since` gates new fields on the version of the mesh, and `schema` generates the JSON Schema.
-//! `selection` extracts the resources that an agent receives.
+//! `selection` extracts the resources that an agent receives. `indexed` lends the indexes of
+//! linking to the analyses of a change.
 
 pub(crate) mod clusters;
 pub(crate) mod compile;
@@ -15,6 +16,7 @@ pub(crate) mod diff;
 mod edge;
 mod fault_starts;
 pub(crate) mod filters;
+pub(crate) mod indexed;
 pub(crate) mod link;
 pub(crate) mod parse;
 pub(crate) mod schema;

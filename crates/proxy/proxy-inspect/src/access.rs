@@ -4,6 +4,7 @@
 //! It derives examples of requests and calls from the conditions in both configs, and compares what
 //! protects each of them before and after.
 
+mod append_map;
 mod calls;
 mod clients;
 mod comparison;
@@ -17,12 +18,15 @@ mod paths;
 mod requests;
 mod sites;
 mod terms;
+#[cfg(test)]
+mod tests;
 mod transport;
+mod upstream;
 mod ways;
 
 use std::collections::BTreeSet;
 
-use proxy_config::ConfigSet;
+use proxy_config::analysis::IndexedSet;
 
 pub use defaults::REMOVED_FIELD;
 pub use fallback::closed_fallback;
@@ -31,13 +35,14 @@ pub use findings::{Opening, STEPS_MAX};
 use sites::Sites;
 
 /// What `after` allows and `before` did not. Lost protections come first, then grants. For files
-/// that are yet to be applied, `after` is the result of [`ConfigSet::keeping_defaults_of`].
-pub fn opened(before: &ConfigSet, after: &ConfigSet) -> Vec<Opening> {
-    analyse(before, after).0
+/// that are yet to be applied, `after` is the result of
+/// [`keeping_defaults_of`](proxy_config::ConfigSet::keeping_defaults_of).
+pub fn opened(before: impl Into<IndexedSet>, after: impl Into<IndexedSet>) -> Vec<Opening> {
+    analyse(&before.into(), &after.into()).0
 }
 
 /// The openings, and the routes of `after` that lose a protection.
-fn analyse(before: &ConfigSet, after: &ConfigSet) -> (Vec<Opening>, BTreeSet<OpenedRoute>) {
+fn analyse(before: &IndexedSet, after: &IndexedSet) -> (Vec<Opening>, BTreeSet<OpenedRoute>) {
     let changed = Vec::from_iter(after.changed_since(before));
     let mut findings = Findings::default();
     defaults::compare(before, after, &mut findings);

@@ -1,8 +1,8 @@
 //! The fields that a change touches, and what can judge each of them.
 //!
 //! The comparison follows the JSON Schema, so it covers fields that no other code knows about. Its
-//! cost is that of the changed resources, plus one pass over the config's references if a Secret
-//! or Plugin changes, and over its listeners if a Cluster's protocol does.
+//! cost is that of the changed resources, of those that use a changed Secret or Plugin,
+//! and of the listeners if a Cluster's protocol changes.
 //! No result holds a field's value.
 
 mod align;
@@ -15,6 +15,7 @@ mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proxy_config::analysis::IndexedSet;
 use proxy_config::compiled::ResourceName;
 use proxy_config::resource::Spec;
 use proxy_config::{ConfigSet, Kind, Resource, ResourceId};
@@ -58,7 +59,9 @@ impl ChangedField {
 }
 
 /// The fields that differ, including those without effect on traffic.
-pub fn changed(before: &ConfigSet, after: &ConfigSet) -> Vec<ChangedField> {
+pub fn changed(before: &ConfigSet, after: impl Into<IndexedSet>) -> Vec<ChangedField> {
+    let indexed: IndexedSet = after.into();
+    let after = &*indexed;
     let (mut fields, mut referenced) = (Vec::new(), BTreeMap::new());
     for id in after.changed_since(before) {
         let versions = [before, after].map(|it| it.resource(&id));
@@ -95,7 +98,7 @@ pub fn changed(before: &ConfigSet, after: &ConfigSet) -> Vec<ChangedField> {
         }
     }
     if !referenced.is_empty() {
-        let used = uses(after, &referenced);
+        let used = uses(&indexed, &referenced);
         let ids = BTreeSet::from_iter(used.iter().map(|it| &it.resource));
         fields.retain(|it| it.class != Class::NoEffect || !ids.contains(&it.resource));
         fields.extend(used);
@@ -151,9 +154,10 @@ fn document(resource: &Resource) -> Value {
 }
 
 /// Classifies changed Secrets and Plugins, given in both versions, by the fields that use them.
-fn uses(config: &ConfigSet, changed: &BTreeMap<ResourceId, [Value; 2]>) -> Vec<ChangedField> {
+fn uses(config: &IndexedSet, changed: &BTreeMap<ResourceId, [Value; 2]>) -> Vec<ChangedField> {
     let mut uses = BTreeMap::<_, BTreeSet<TrafficPart>>::new();
-    for user in config.resources() {
+    let users = changed.keys().flat_map(|id| config.referrers(id));
+    for user in BTreeMap::from_iter(users.map(|it| (it.id(), it))).into_values() {
         let mut json = None;
         for reference in user.spec.references(user.namespace()) {
             let Some([old, new]) = changed.get(&reference.target) else {

@@ -21,6 +21,7 @@ use node_observe::status::handle::StatusHandle;
 use node_trust::identity::stored;
 use parking_lot::Mutex;
 use proxy_config::Change;
+use proxy_config::analysis::IndexedSet;
 use proxy_config::migration::{migrate, readable_by_0_6, source_edition};
 use proxy_inspect::access::{Opening, opened};
 use proxy_syntax::Diagnostic;
@@ -253,7 +254,7 @@ impl Candidate {
             mod_revision: 0,
         }));
         let base = migrate(&base, source_edition(before.resources()));
-        let found = opened(&base, after.resources());
+        let found = opened(IndexedSet::from(before).advanced_to(base), after);
         found.into_iter().map(with_permissions).collect()
     }
 
@@ -282,7 +283,7 @@ impl Candidate {
         let (mut impact, access) = (replays.merged(), Access::new(&self.image, &self.caller));
         let (opened, reads_all) = (self.opened(&access), access.reads_all());
         list_access(&mut impact, opened.iter());
-        let fields = ChangedFields::new(before, after);
+        let fields = ChangedFields::new(before, (&self.validated.after).into());
         impact.not_judged_fields = fields.not_judged(replays, |_| true);
         let may_read = |namespace: &str| access.may_read_namespace(namespace);
         let is_visible =

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use mesh_report::impact::{NotJudgedField, Replays};
 use mesh_report::report::FlowKey;
+use proxy_config::analysis::IndexedSet;
 use proxy_config::resource::Spec;
 use proxy_config::{ConfigSet, Kind, ResourceId};
 use proxy_inspect::fields::{ChangedField, Class, Edit};
@@ -18,7 +19,7 @@ const FIELDS_MAX: usize = 200;
 /// The fields that a change touches, the hardest to exercise first.
 pub(super) struct ChangedFields<'a> {
     before: &'a ConfigSet,
-    after: &'a ConfigSet,
+    after: IndexedSet,
     fields: Vec<ChangedField>,
 }
 
@@ -34,8 +35,8 @@ struct Coverage {
 }
 
 impl<'a> ChangedFields<'a> {
-    pub(super) fn new(before: &'a ConfigSet, after: &'a ConfigSet) -> Self {
-        let mut fields = proxy_inspect::fields::changed(before, after);
+    pub(super) fn new(before: &'a ConfigSet, after: IndexedSet) -> Self {
+        let mut fields = proxy_inspect::fields::changed(before, after.clone());
         fields.sort_by_key(|it| Reverse(it.class));
         Self {
             before,
@@ -119,7 +120,7 @@ impl<'a> ChangedFields<'a> {
             TrafficPart::Host(name) => Series::Host(name.to_string()),
             TrafficPart::Route { is_old, .. } if *is_old != in_old => return None,
             TrafficPart::Route { host, index, .. } => {
-                let config = if in_old { self.before } else { self.after };
+                let config = if in_old { self.before } else { &*self.after };
                 let (kind, name) = (Kind::VirtualHost, host.clone());
                 let Spec::VirtualHost(spec) = &config.resource(&ResourceId { kind, name })?.spec
                 else {
@@ -188,7 +189,8 @@ mod tests {
     #[test]
     fn the_list_needs_no_sample_and_is_bounded() {
         let (before, after) = (hosts(1), hosts(FIELDS_MAX + 3));
-        let list = ChangedFields::new(&before, &after).not_judged(&Replays::default(), |_| true);
+        let list =
+            ChangedFields::new(&before, (&after).into()).not_judged(&Replays::default(), |_| true);
         assert_eq!(list.len(), FIELDS_MAX + 1);
         assert_eq!(list[FIELDS_MAX].reason, "2 more fields");
     }
@@ -216,7 +218,7 @@ mod tests {
         let (mut hit, miss) = (Replays::default(), Replays::default());
         hit.add("n1".parse().unwrap(), Ok(impact));
         let (before, after) = (hosts(1), hosts(2));
-        let fields = ChangedFields::new(&before, &after);
+        let fields = ChangedFields::new(&before, (&after).into());
         assert!(fields.not_judged(&hit, |_| true).is_empty());
         assert!(fields.not_judged(&miss, |it| it == "bank").is_empty());
         let seen = fields.not_judged(&hit, |it| it == "default");

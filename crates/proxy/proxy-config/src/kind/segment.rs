@@ -160,8 +160,20 @@ impl Segment {
 
     /// Whether a Service is a member, at least on the nodes in `networks`.
     pub(crate) fn selects(&self, namespace: &str, labels: Option<&Labels>) -> bool {
+        self.spans(namespace)
+            && (self.labels.is_empty() || labels.is_some_and(|it| self.labels.is_subset_of(it)))
+    }
+
+    /// The same for the labels of a Service as they are written.
+    pub fn selects_written(&self, namespace: &str, labels: &BTreeMap<String, String>) -> bool {
+        let agrees = |name: &Arc<str>| {
+            labels.get(&**name).map(String::as_str) == self.labels.value(name).map(|it| &**it)
+        };
+        self.spans(namespace) && self.labels.names().all(agrees)
+    }
+
+    fn spans(&self, namespace: &str) -> bool {
         let is_listed = |names: &[Name]| names.iter().any(|name| name.as_str() == namespace);
         self.namespaces.as_deref().is_none_or(is_listed)
-            && (self.labels.is_empty() || labels.is_some_and(|it| self.labels.is_subset_of(it)))
     }
 }

@@ -35,6 +35,7 @@ use crate::kind::virtual_host::router::VirtualHost;
 use crate::kind::{Kind, ResourceKind};
 use crate::pipeline::clusters::Clusters;
 use crate::pipeline::filters::Filters;
+use crate::pipeline::indexed::IndexedSet;
 use crate::pipeline::link::Linked;
 use crate::pipeline::services::Services;
 use crate::pipeline::set::ConfigSet;
@@ -203,6 +204,12 @@ impl Validated {
         let mut filters = filters.unwrap_or_default();
         filters.retain(|filter| matches!(filter.kind, FilterKind::Wasm(_)));
         filters
+    }
+}
+
+impl From<&Validated> for IndexedSet {
+    fn from(config: &Validated) -> Self {
+        Self::of_linked(&config.linked)
     }
 }
 

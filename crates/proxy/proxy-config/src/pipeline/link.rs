@@ -6,7 +6,7 @@
 //! the node, and treats all kinds alike through their references and claims.
 
 mod edge_routes;
-mod index;
+pub(crate) mod index;
 mod service_hosts;
 #[cfg(test)]
 mod tests;
@@ -35,7 +35,7 @@ pub(crate) struct Linked {
     pub(crate) applied: ConfigSet,
     /// The implicit clusters that applied resources use. They have outputs, but are in no set.
     pub(crate) implicit_clusters: OrdSet<ResourceId>,
-    index: Index,
+    pub(crate) index: Index,
     pub(crate) outputs: Outputs,
     /// Keeps its `Arc` for as long as the settings are equal.
     pub(crate) defaults: Arc<Defaults>,
@@ -67,6 +67,11 @@ impl Linked {
         loop {
             let (mut trial, rejections) = self.attempt(desired, &changes);
             if rejections.is_empty() {
+                // Sets are quick to compare only if they share their structure, and callers derive
+                // the next config from either.
+                if rejected.is_empty() && desired.invalid_key_errors().next().is_none() {
+                    trial.applied = desired.clone();
+                }
                 trial.rejected = rejected.into_iter().collect();
                 return trial;
             }
@@ -130,9 +135,11 @@ impl Linked {
             .collect()
     }
 
-    pub(crate) fn warnings(&self) -> Vec<Diagnostic> {
-        let all = self.warnings.values().flat_map(|warnings| warnings.iter());
-        all.cloned().chain(self.service_host_warnings()).collect()
+    /// The warnings about each of `ids`.
+    pub(crate) fn warnings(&self, ids: &BTreeSet<ResourceId>) -> Vec<Diagnostic> {
+        let own = ids.iter().filter_map(|id| self.warnings.get(id));
+        let own = own.flat_map(|warnings| warnings.iter().cloned());
+        own.chain(self.service_host_warnings(ids)).collect()
     }
 
     /// Applies all of `changes` to a copy, and returns it with the rules that this violates.

@@ -250,6 +250,15 @@ impl Domain {
         }
     }
 
+    /// Every pattern that matches a normalized host, in the router's order of precedence.
+    pub(crate) fn matching(host: &str) -> impl Iterator<Item = Self> {
+        let dots = host.match_indices('.').map(|(at, _)| at);
+        let suffixes = dots.clone().map(|at| Self::Suffix(host[at..].into()));
+        let prefixes = dots.rev().map(|at| Self::Prefix(host[..=at].into()));
+        let all = [Self::Exact(host.into())].into_iter().chain(suffixes);
+        (all.chain(prefixes).chain([Self::Any])).filter(|it| it.matches(host))
+    }
+
     fn covers(&self, other: &Self) -> bool {
         match (self, other) {
             (_, Self::Exact(host)) => self.matches(host),

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use model::{EgressHosts, EgressRule};
-use proxy_config::analysis::{DeclaredPort, unlinked_policy};
+use proxy_config::analysis::{DeclaredPort, IndexedSet, unlinked_policy};
 use proxy_config::authorization::{
     AuthorizationSpec, Call, CallRequest, CallRuleSpec, CallerPattern, Login, Policy, Reason,
 };
@@ -21,14 +21,14 @@ use super::paths::OTHER;
 
 /// Returns `None` at the limit of work.
 pub(super) fn compare(
-    before: &ConfigSet,
-    after: &ConfigSet,
+    before: &IndexedSet,
+    after: &IndexedSet,
     changed: &[ResourceId],
     findings: &mut Findings,
 ) -> Option<()> {
     let mut affects_all = before.default_authorization() != after.default_authorization();
-    // A namespace, and one of its Services or all.
-    let mut affected = BTreeSet::new();
+    // The Services to examine, and the namespaces in which all are.
+    let (mut affected, mut namespaces) = (BTreeSet::new(), BTreeSet::new());
     for id in changed {
         affects_all |= id.kind == Kind::Segment;
         let versions = [before.resource(id), after.resource(id)];
@@ -42,40 +42,46 @@ pub(super) fn compare(
                 let gap = Gap::lost("agents", "now gives its Secrets and keys to every agent");
                 findings.add_all(id, vec![gap.granted_if(old_nodes.is_none())], "");
             }
-            affected.insert((&*id.name.namespace, Some(&*id.name.name)));
+            affected.insert(id.clone());
             let [old, new] = versions.map(|it| it.map(|it| &it.metadata.labels));
             affects_all |= old != new && after.of_kind(Kind::Segment).next().is_some();
         }
         for resource in versions.into_iter().flatten() {
             if let Spec::Authorization(spec) = &resource.spec {
-                affected.insert((
-                    &*id.name.namespace,
-                    spec.service.as_ref().map(|it| it.as_str()),
-                ));
+                match &spec.service {
+                    Some(name) => affected.insert(service_id(ResourceName {
+                        namespace: id.name.namespace.clone(),
+                        name: name.as_str().into(),
+                    })),
+                    None => namespaces.insert(&id.name.namespace),
+                };
             }
         }
     }
-    if !affects_all && affected.is_empty() {
+    if affects_all || !namespaces.is_empty() {
+        let all = after.of_kind(Kind::Service).map(|it| it.id());
+        affected.extend(all.filter(|id| affects_all || namespaces.contains(&id.name.namespace)));
+    }
+    if affected.is_empty() {
         return Some(());
     }
-    let (policies, was_restricted) = (Policies::new(before, after), restricts(before));
-    for resource in after.of_kind(Kind::Service) {
-        let (id, metadata) = (resource.id(), &resource.metadata);
-        let has = |name| affected.contains(&(metadata.namespace.as_str(), name));
-        if (affects_all || has(None) || has(Some(metadata.name.as_str())))
-            && let (Some(old), Some(new)) = (service(before, &id), service(after, &id))
-        {
-            let mut examples = Examples::default();
-            examples.add_rules(before, &policies.old, &id.name);
-            examples.add_rules(after, &policies.new, &id.name);
-            examples.callers.extend(policies.members.iter().cloned());
-            let old_ports = old.declared_ports();
-            for port in new.declared_ports() {
-                if let Some(old) = old_ports.iter().find(|it| is_same_port(it, &port)) {
-                    policies.logins(&id, old, &port, &examples, findings);
-                    if was_restricted {
-                        policies.calls(&id, old, &port, &examples, findings)?;
-                    }
+    let mut policies = Policies::new([before, after], changed, &affected);
+    let was_restricted = restricts(before);
+    for id in &affected {
+        let (Some(old), Some(new)) = (service(before, id), service(after, id)) else {
+            continue;
+        };
+        let mut examples = Examples::default();
+        examples.add_rules(before, &policies.old, &id.name);
+        examples.add_rules(after, &policies.new, &id.name);
+        examples.callers.extend(policies.members.iter().cloned());
+        policies.add_labels([before, after], &id.name, &examples.callers);
+        let old_ports = old.declared_ports();
+        for port in new.declared_ports() {
+            if let Some(old) = old_ports.iter().find(|it| is_same_port(it, &port)) {
+                policies.logins(id, old, &port, &examples, findings);
+                if was_restricted {
+                    policies.calls(id, old, &port, &examples, findings)?;
                 }
             }
         }
@@ -94,6 +100,11 @@ pub(super) fn restricts(set: &ConfigSet) -> bool {
 fn is_same_port(old: &DeclaredPort, new: &DeclaredPort) -> bool {
     let (old, new) = (old.as_called(), new.as_called());
     old.name == new.name || old.numbers == new.numbers
+}
+
+fn service_id(name: ResourceName) -> ResourceId {
+    let kind = Kind::Service;
+    ResourceId { kind, name }
 }
 
 fn service<'a>(set: &'a ConfigSet, id: &ResourceId) -> Option<&'a ServiceSpec> {
@@ -184,6 +195,7 @@ impl<'a> Examples<'a> {
     }
 }
 
+/// The parts of both policies that the affected Services need.
 struct Policies {
     old: Policy,
     new: Policy,
@@ -194,16 +206,13 @@ struct Policies {
 }
 
 impl Policies {
-    fn new(before: &ConfigSet, after: &ConfigSet) -> Self {
-        let (old, new) = (unlinked_policy(before), unlinked_policy(after));
-        let mut members = BTreeMap::new();
-        for name in after.of_kind(Kind::Service).map(|it| it.name()) {
-            let class = [&old, &new]
-                .map(|it| Vec::from_iter(it.segments_of(&name).map(|it| it.name.clone())));
-            if class.iter().any(|it| !it.is_empty()) {
-                members.insert(class, Caller::Service(name));
-            }
-        }
+    fn new(
+        [before, after]: [&IndexedSet; 2],
+        changed: &[ResourceId],
+        affected: &BTreeSet<ResourceId>,
+    ) -> Self {
+        let [old, new] = [before, after].map(|it| unlinked_policy(it, affected));
+        let members = segment_members([before, after], changed, [&old, &new]);
         let segments = old.segments().iter().chain(new.segments());
         let ranges = Vec::from_iter(segments.filter_map(|it| it.networks.as_ref()));
         let nodes = clients(&ranges, &ranges);
@@ -214,8 +223,30 @@ impl Policies {
         Self {
             old,
             new,
-            members: members.into_values().collect(),
+            members,
             addresses,
+        }
+    }
+
+    /// Adds what Segments need to decide the calls of `callers` to `service`.
+    fn add_labels(
+        &mut self,
+        sets: [&ConfigSet; 2],
+        service: &ResourceName,
+        callers: &BTreeSet<Caller>,
+    ) {
+        let names = callers.iter().filter_map(|it| match it {
+            Caller::Service(name) => Some(name),
+            Caller::Edge | Caller::Forward => None,
+        });
+        for id in names.chain([service]).cloned().map(service_id) {
+            for (set, policy) in sets.into_iter().zip([&mut self.old, &mut self.new]) {
+                if !policy.segments().is_empty()
+                    && let Some(resource) = set.resource(&id)
+                {
+                    policy.set_labels(id.name.clone(), &resource.metadata.labels);
+                }
+            }
         }
     }
 
@@ -294,6 +325,34 @@ impl Policies {
         }
         Some(())
     }
+}
+
+/// One Service for each combination of Segments before and after. `changed` is sorted.
+fn segment_members(
+    [before, after]: [&ConfigSet; 2],
+    changed: &[ResourceId],
+    [old, new]: [&Policy; 2],
+) -> Vec<Caller> {
+    if old.segments().is_empty() && new.segments().is_empty() {
+        return Vec::new();
+    }
+    let (mut members, unlabelled) = (BTreeMap::new(), BTreeMap::new());
+    for service in after.of_kind(Kind::Service) {
+        let (id, labels) = (service.id(), &service.metadata.labels);
+        let old_labels = match changed.binary_search(&id) {
+            Ok(_) => (before.resource(&id)).map_or(&unlabelled, |it| &it.metadata.labels),
+            Err(_) => labels,
+        };
+        let mut class = Vec::new();
+        for (policy, labels) in [(old, old_labels), (new, labels)] {
+            let segments = policy.segments().iter();
+            class.extend(segments.map(|it| it.selects_written(&id.name.namespace, labels)));
+        }
+        if class.contains(&true) {
+            members.insert(class, Caller::Service(id.name));
+        }
+    }
+    members.into_values().collect()
 }
 
 /// `caller` is `None` for a service that no rule names.

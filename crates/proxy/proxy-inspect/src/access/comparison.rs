@@ -13,6 +13,7 @@ use super::filters::{Guard, OPTIONAL};
 use super::findings::{CONDITIONS_PER_STEP, Findings, Gap};
 use super::paths::{ACME_PATH, head, paths};
 use super::sites::Sites;
+use super::upstream::Upstream;
 use super::ways::{Place, Way, path_text};
 
 /// Formatting and hashing this much of an id counts as one step.
@@ -210,7 +211,7 @@ impl<'a> Comparison<'a> {
     /// Whether anything was protected that a request could now reach. This routes no example.
     fn may_open(&self) -> bool {
         let new = self.new;
-        let upstreams = || new.site.upstream_names();
+        let upstreams = || new.site.distinct_upstreams();
         let old_matters = |old: Place<'a>| {
             (old.restricts() || new.has_cors())
                 && (!self.is_new_host
@@ -221,8 +222,8 @@ impl<'a> Comparison<'a> {
             let mut all = (self.former.iter()).filter(|it| std::ptr::eq(it.site, place.site));
             all.all(|it| it.may_lose_on(new, true))
         };
-        let had_only_protected_ways = |upstream: &str| {
-            let sites = self.before.routes_to(upstream).map(|(site, _)| site);
+        let had_only_protected_ways = |upstream: &'a Upstream| {
+            let sites = self.before.sites_to(upstream);
             let mut places = sites.flat_map(|it| self.before.places_of(it)).peekable();
             places.peek().is_some() && places.all(|it| it.may_lose_on(new, false))
         };
@@ -236,7 +237,7 @@ impl<'a> Comparison<'a> {
         let (new, everything) = (self.new, b"".as_slice());
         let Some(old) = self.old else {
             let mut upstreams = new.routes().upstreams.iter().flatten();
-            let is_known = upstreams.any(|it| self.before.routes_to(it).next().is_some());
+            let is_known = upstreams.any(|it| self.before.sites_to(it).next().is_some());
             return is_known.then_some(everything);
         };
         let (before, after) = (old.site.specs(), new.site.specs());
@@ -382,7 +383,7 @@ impl<'a> Comparison<'a> {
 
     fn lost_protection(
         &self,
-        upstream: &str,
+        upstream: &'a Upstream,
         new: Way<'a>,
         example: &Example<'_>,
         findings: &mut Findings,

@@ -56,7 +56,7 @@ fn opened_parts(
     fallback: &ConfigSet,
     quarantined: &ConfigSet,
 ) -> (BTreeSet<ResourceId>, BTreeSet<OpenedRoute>) {
-    let (openings, routes) = analyse(quarantined, fallback);
+    let (openings, routes) = analyse(&quarantined.into(), &fallback.into());
     let mut whole = BTreeSet::new();
     for opening in openings.into_iter().filter(|it| !it.is_grant) {
         match opening.id.split('-').next() {

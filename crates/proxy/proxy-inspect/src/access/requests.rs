@@ -4,22 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use model::NodeName;
-use proxy_config::analysis::{domains, service_of};
+use proxy_config::analysis::{IndexedSet, domains, service_of};
 use proxy_config::resource::NodeSelector;
-use proxy_config::{
-    Authority, ConfigSet, Kind, Resource, ResourceId, Router, VirtualHost, split_host,
-};
+use proxy_config::{Authority, Kind, Resource, ResourceId, Router, VirtualHost};
 
 use super::comparison::Comparison;
 use super::findings::{CONDITIONS_PER_STEP, Findings};
-use super::sites::{Entrance, Site, Sites};
+use super::sites::{Entrance, Match, Site, Sites};
 use super::transport::predecessors;
 use super::ways::Place;
 
 /// Returns `None` at the limit of work.
 pub(super) fn compare(
-    before: &ConfigSet,
-    after: &ConfigSet,
+    before: &IndexedSet,
+    after: &IndexedSet,
     changed: &[ResourceId],
     findings: &mut Findings,
 ) -> Option<()> {
@@ -30,13 +28,9 @@ pub(super) fn compare(
         return Some(());
     }
     let (old, new) = (Sites::new(before), Sites::new(after));
-    let services = after.of_kind(Kind::Service);
-    let default_routes = services.map(|it| (it.id(), Site::new(it, true))).collect();
     let change = Change {
-        before,
         old: &old,
         new: &new,
-        default_routes: &default_routes,
     };
     let versions = changed
         .iter()
@@ -46,7 +40,7 @@ pub(super) fn compare(
         if old.listeners.iter().any(|it| routes_alike(it, listener)) {
             continue;
         }
-        for site in new.all.iter().filter(|it| listener.serves(it)) {
+        for site in new.all().filter(|it| listener.serves(it)) {
             hosts.extend(domains(site.resource));
             if !listener.spec.is_http() {
                 change.connections(listener, site, findings)?;
@@ -107,21 +101,14 @@ fn key(place: Place<'_>) -> PlaceId {
     (listener, place.site.resource.id())
 }
 
-fn lists(site: &Site<'_>, authority: &Authority) -> bool {
-    domains(site.resource).contains(authority)
-}
-
 struct Change<'a> {
-    before: &'a ConfigSet,
     old: &'a Sites<'a>,
     new: &'a Sites<'a>,
-    /// What serves the calls to each Service if no virtual host does.
-    default_routes: &'a BTreeMap<ResourceId, Site<'a>>,
 }
 
 impl<'a> Change<'a> {
     fn replaced_by(&self, listener: &Entrance<'_>) -> Vec<&'a Entrance<'a>> {
-        let found = predecessors(self.before, listener.resource, listener.spec);
+        let found = predecessors(self.old.set, listener.resource, listener.spec);
         let all = self.old.listeners.iter();
         all.filter(|old| found.iter().any(|it| std::ptr::eq(*it, old.spec)))
             .collect()
@@ -135,7 +122,7 @@ impl<'a> Change<'a> {
     ) -> Option<()> {
         let mut places = Vec::new();
         for old in self.replaced_by(listener) {
-            let sites = self.old.all.iter().filter(|it| old.serves(it));
+            let sites = self.old.all().filter(|it| old.serves(it));
             places.extend(sites.map(|site| {
                 Some(Place {
                     listener: Some(old),
@@ -167,9 +154,9 @@ impl<'a> Change<'a> {
         Some(())
     }
 
-    fn former_places(&self, sites: &[&'a Site<'a>], authority: &Authority) -> Vec<Place<'a>> {
-        let listing = sites.iter().filter(|it| lists(it, authority));
-        listing.flat_map(|it| self.old.places_of(it)).collect()
+    fn former_places(&self, matches: &[Match<'a>], authority: &Authority) -> Vec<Place<'a>> {
+        let listing = matches.iter().filter(|it| it.domains.contains(&authority));
+        listing.flat_map(|it| self.old.places_of(it.site)).collect()
     }
 
     fn http_listeners(&self) -> impl Iterator<Item = &'a Entrance<'a>> {
@@ -189,20 +176,22 @@ impl<'a> Change<'a> {
             kind: Kind::Service,
             name,
         });
-        let default_route = service.and_then(|id| self.default_routes.get(&id));
+        let default_route = service.and_then(|id| Some(self.new.site(self.new.set.resource(&id)?)));
         let listeners: Vec<Option<&Entrance<'_>>> = match default_route {
             Some(_) => vec![None],
             None => self.http_listeners().map(Some).collect(),
         };
         let former = self.former_places(&old, authority);
-        let is_retired = default_route.is_none() && !new.iter().any(|it| lists(it, authority));
-        let mut old_domains = old.iter().flat_map(|it| domains(it.resource));
+        let is_retired =
+            default_route.is_none() && !new.iter().any(|it| it.domains.contains(&authority));
+        // A site may also list the domain with another port. The matching ones are quicker to find.
+        let matched = old.iter().flat_map(|it| it.domains.iter().copied());
+        let mut old_domains = matched.chain(old.iter().flat_map(|it| domains(it.site.resource)));
         let is_new_host =
             default_route.is_none() && old_domains.all(|it| it.domain != authority.domain);
-        let wildcards = self.old.wildcard_count() + self.new.wildcard_count();
-        findings.spend((wildcards + listeners.len() * new.len()) / CONDITIONS_PER_STEP)?;
+        findings.spend(listeners.len() * new.len() / CONDITIONS_PER_STEP)?;
         for listener in listeners {
-            if listener.is_some_and(|it| !new.iter().any(|site| it.serves(site))) {
+            if listener.is_some_and(|it| !new.iter().any(|found| it.serves(found.site))) {
                 continue;
             }
             let replaced = listener.map(|it| self.replaced_by(it)).unwrap_or_default();
@@ -214,7 +203,7 @@ impl<'a> Change<'a> {
             for node in nodes(
                 old.iter()
                     .chain(&new)
-                    .map(|it| it.resource)
+                    .map(|it| it.site.resource)
                     .chain(entrances),
             ) {
                 findings.spend(1 + (old.len() + new.len()) / CONDITIONS_PER_STEP)?;
@@ -276,23 +265,22 @@ impl Node {
     fn place<'a>(
         &self,
         listener: Option<&'a Entrance<'a>>,
-        sites: &[&'a Site<'a>],
+        matches: &[Match<'a>],
         host: &str,
     ) -> Option<Place<'a>> {
-        let attached = sites.iter().filter(|site| {
+        let attached = matches.iter().filter(|Match { site, .. }| {
             self.has(site.resource)
                 && listener.map_or(site.is_internal, |it| {
                     self.has(it.resource) && it.serves(site)
                 })
         });
-        let (name, port) = split_host(host).ok()?;
-        let router = Router::new(attached.map(|it| {
-            let all = domains(it.resource).iter();
-            let domains = all.filter(|it| it.matches(&name, port)).cloned();
-            Arc::new(VirtualHost::new(it.resource.name(), domains, Vec::new()))
+        let router = Router::new(attached.map(|Match { site, domains }| {
+            let domains = domains.iter().copied().cloned();
+            Arc::new(VirtualHost::new(site.resource.name(), domains, Vec::new()))
         }));
         let name = router.virtual_host(host)?.name();
-        let site = *sites.iter().find(|it| it.resource.name() == *name)?;
+        let mut sites = matches.iter().map(|it| it.site);
+        let site = sites.find(|it| it.resource.name() == *name)?;
         Some(Place { listener, site })
     }
 }

@@ -1,54 +1,36 @@
-//! The listeners and virtual hosts of one config. Their routes are compiled on first use.
+//! The listeners and virtual hosts of one config. A site is found through the config's indexes, and
+//! its routes are compiled on first use, so a change pays only for those that it concerns.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
-use std::hash::BuildHasher;
-use std::sync::Arc;
 
-use foldhash::fast::FixedState;
-use proxy_config::analysis::{RouteTable, domains, is_service_host};
+use proxy_config::analysis::{IndexedSet, RouteTable, is_service_host};
 use proxy_config::filter::FilterSpec;
 use proxy_config::resource::{
-    FilesSpec, ListenerSpec, RouteSpec, Scheme, Spec, Targets, VirtualHostSpec,
+    FilesSpec, ListenerSpec, MatchSpec, RouteSpec, Scheme, Spec, VirtualHostSpec,
 };
-use proxy_config::{Conditions, ConfigSet, Domain, Kind, RequestPath, Resource, split_host};
+use proxy_config::{
+    Authority, Conditions, ConfigSet, Domain, Kind, RequestPath, Resource, ResourceId, split_host,
+};
 
+use super::append_map::AppendMap;
 use super::filters::{Guard, reads_host};
 use super::transport::{is_encrypted, is_loopback, needs_certificate};
+use super::upstream::Upstream;
 
 pub(super) struct Sites<'a> {
+    pub(super) set: &'a IndexedSet,
     pub(super) listeners: Vec<Entrance<'a>>,
-    pub(super) all: Vec<Site<'a>>,
-    /// By exact domain. The wildcards are under the empty name.
-    by_domain: SiteIndex,
-    /// By [`Site::target_names`].
-    by_target: OnceCell<SiteIndex>,
-    /// The indexes of the sites and routes that serve each directory.
-    by_directory: OnceCell<BTreeMap<String, Vec<(usize, usize)>>>,
+    /// Those that have been asked for.
+    known: AppendMap<ResourceId, Site<'a>>,
+    /// The virtual hosts that serve each directory, with the index of the route.
+    by_directory: OnceCell<BTreeMap<String, Vec<(&'a Resource, usize)>>>,
 }
 
-/// Sorted pairs of a name's hash and an index into [`Sites::all`]. Every change builds it, so it
-/// allocates nothing for each site.
-struct SiteIndex(Vec<(u64, usize)>);
-
-impl SiteIndex {
-    fn new(names: &[(&str, usize)]) -> Self {
-        let mut pairs = Vec::from_iter(names.iter().map(|(name, at)| (Self::key(name), *at)));
-        pairs.sort_unstable();
-        pairs.dedup();
-        Self(pairs)
-    }
-
-    fn key(name: &str) -> u64 {
-        FixedState::default().hash_one(name)
-    }
-
-    /// The sites with this name, and any whose name collides with it.
-    fn get(&self, name: &str) -> &[(u64, usize)] {
-        let key = Self::key(name);
-        let rest = &self.0[self.0.partition_point(|it| it.0 < key)..];
-        &rest[..rest.partition_point(|it| it.0 == key)]
-    }
+/// A virtual host, and those of its domains that match some host.
+pub(super) struct Match<'a> {
+    pub(super) site: &'a Site<'a>,
+    pub(super) domains: Vec<&'a Authority>,
 }
 
 /// A listener with its filters.
@@ -65,166 +47,171 @@ pub(super) struct Site<'a> {
     /// It routes service calls, and attaches to no listener.
     pub(super) is_internal: bool,
     restricts: OnceCell<bool>,
+    reads_host: OnceCell<bool>,
     routes: OnceCell<Box<Routes>>,
     /// The indexes of the routes that lead to each upstream.
-    by_upstream: OnceCell<BTreeMap<String, Vec<usize>>>,
+    by_upstream: OnceCell<BTreeMap<Upstream, Vec<usize>>>,
 }
 
 pub(super) struct Routes {
     pub(super) table: RouteTable,
     pub(super) has_grpc_web: bool,
     pub(super) has_cors: bool,
-    /// Whether a route or one of its rules may treat the site's domains differently.
-    pub(super) reads_host: bool,
     /// The indexes of the routes with `client_ips`.
     pub(super) limited: Vec<usize>,
     pub(super) shared_guards: Vec<Guard>,
     /// For each route.
     pub(super) guards: Vec<Vec<Guard>>,
     /// For each route.
-    pub(super) upstreams: Vec<Vec<String>>,
+    pub(super) upstreams: Vec<Vec<Upstream>>,
 }
 
 impl<'a> Sites<'a> {
-    pub(super) fn new(set: &'a ConfigSet) -> Self {
-        let (mut listeners, mut all) = (Vec::new(), Vec::new());
-        for resource in set.of_kind(Kind::Listener) {
-            if let Spec::Listener(spec) = &resource.spec {
-                listeners.push(Entrance {
-                    set,
-                    resource,
-                    spec,
-                    guards: Guard::all(&spec.filters),
-                });
-                all.extend((!spec.is_http()).then(|| Site::new(resource, false)));
-            }
-        }
-        let mut by_domain = Vec::new();
-        for resource in set.of_kind(Kind::VirtualHost) {
-            for authority in domains(resource) {
-                let name = match &authority.domain {
-                    Domain::Exact(name) => &**name,
-                    Domain::Suffix(_) | Domain::Prefix(_) | Domain::Any => "",
-                };
-                by_domain.push((name, all.len()));
-            }
-            all.push(Site::new(
+    pub(super) fn new(set: &'a IndexedSet) -> Self {
+        let entrance = |resource: &'a Resource| match &resource.spec {
+            Spec::Listener(spec) => Some(Entrance {
+                set,
                 resource,
-                is_service_host(resource) && set.has_services(),
-            ));
-        }
+                spec,
+                guards: Guard::all(&spec.filters),
+            }),
+            _ => None,
+        };
+        let listeners = set.of_kind(Kind::Listener).filter_map(|it| entrance(it));
         Self {
-            listeners,
-            all,
-            by_domain: SiteIndex::new(&by_domain),
-            by_target: OnceCell::new(),
+            set,
+            listeners: listeners.collect(),
+            known: AppendMap::new(),
             by_directory: OnceCell::new(),
         }
     }
 
-    /// The virtual hosts with a domain that matches `host`, on any listener and node.
-    pub(super) fn matching(&self, host: &str) -> Vec<&Site<'a>> {
+    /// The site of a resource of this config. That of a Service is its default route.
+    pub(super) fn site(&self, resource: &'a Resource) -> &Site<'a> {
+        self.known.get_or_insert_with(&resource.id(), || {
+            let is_internal = resource.kind() == Kind::Service
+                || (self.set.has_services() && is_service_host(resource));
+            Site::new(resource, is_internal)
+        })
+    }
+
+    /// The listeners without HTTP, and the virtual hosts.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Site<'a>> {
+        let set = self.set;
+        let resources = set
+            .of_kind(Kind::Listener)
+            .chain(set.of_kind(Kind::VirtualHost));
+        resources
+            .filter(|it| has_routes(it))
+            .map(|it| self.site(it))
+    }
+
+    /// The virtual hosts with a domain that matches `host`, on any listener and node. Those that list
+    /// it exactly come first.
+    pub(super) fn matching(&'a self, host: &str) -> Vec<Match<'a>> {
         let Ok((name, port)) = split_host(host) else {
             return Vec::new();
         };
-        let lists = [self.by_domain.get(&name), self.by_domain.get("")];
-        let sites = lists.into_iter().flatten().map(|(_, at)| &self.all[*at]);
-        sites
-            .filter(|site| {
-                domains(site.resource)
-                    .iter()
-                    .any(|it| it.matches(&name, port))
-            })
-            .collect()
+        let mut by_site = BTreeMap::new();
+        for (authority, resource) in self.set.hosts_matching(&name) {
+            if authority.matches(&name, port) {
+                let found = by_site.entry(resource.id()).or_insert_with(|| Match {
+                    site: self.site(resource),
+                    domains: Vec::new(),
+                });
+                found.domains.push(authority);
+            }
+        }
+        let mut all = Vec::from_iter(by_site.into_values());
+        all.sort_by_key(|it| !matches!(it.domains[0].domain, Domain::Exact(_)));
+        all
     }
 
     /// Whether any listener or site protects anything.
     pub(super) fn restricts(&self) -> bool {
         let protects =
             |it: &Entrance<'_>| it.restricts() || is_loopback(it.spec) || is_encrypted(it.spec);
-        self.listeners.iter().any(protects) || self.all.iter().any(Site::restricts)
+        self.listeners.iter().any(protects) || self.all().any(Site::restricts)
     }
 
-    /// How many sites [`Self::matching`] checks for every host.
-    pub(super) fn wildcard_count(&self) -> usize {
-        self.by_domain.get("").len()
+    /// The sites that lead to `upstream`, some more than once. This indexes no site's routes.
+    pub(super) fn sites_to(&'a self, upstream: &'a Upstream) -> impl Iterator<Item = &'a Site<'a>> {
+        let of_files = self.routes_to_directory(upstream).map(|(site, _)| site);
+        let users = self.users_of(upstream);
+        of_files.chain(users.filter(move |it| it.all_upstreams().any(|(_, it)| it == *upstream)))
     }
 
     /// The sites that lead to `upstream`, each with the index of the route.
-    pub(super) fn routes_to(&self, upstream: &str) -> impl Iterator<Item = (&Site<'a>, usize)> {
-        let is_directory = upstream.starts_with('/');
-        let of_files = is_directory.then(|| self.routes_to_directory(upstream));
-        let of_targets = (!is_directory).then(|| self.routes_to_target(upstream));
-        of_files
-            .into_iter()
-            .flatten()
-            .chain(of_targets.into_iter().flatten())
+    pub(super) fn routes_to(
+        &'a self,
+        upstream: &'a Upstream,
+    ) -> impl Iterator<Item = (&'a Site<'a>, usize)> {
+        let of_targets = self.users_of(upstream).flat_map(move |site| {
+            let routes = site.by_upstream().get(upstream).into_iter().flatten();
+            routes.map(move |route| (site, *route))
+        });
+        self.routes_to_directory(upstream).chain(of_targets)
     }
 
-    fn routes_to_directory(&self, path: &str) -> impl Iterator<Item = (&Site<'a>, usize)> {
-        let index = self.by_directory.get_or_init(|| {
-            let mut index = BTreeMap::<String, Vec<(usize, usize)>>::new();
-            for (at, site) in self.all.iter().enumerate() {
-                for (route, spec) in site.specs().iter().enumerate() {
+    /// The sites that refer to a Cluster or Service in any way.
+    fn users_of(&'a self, upstream: &'a Upstream) -> impl Iterator<Item = &'a Site<'a>> {
+        let referrers = match upstream {
+            Upstream::Target(id, _) => Some(self.set.referrers(id)),
+            Upstream::Directory(_) => None,
+        };
+        let users = referrers.into_iter().flatten().filter(|it| has_routes(it));
+        users.map(|it| self.site(it))
+    }
+
+    fn routes_to_directory(
+        &'a self,
+        upstream: &'a Upstream,
+    ) -> impl Iterator<Item = (&'a Site<'a>, usize)> {
+        let path = match upstream {
+            Upstream::Directory(path) => Some(path.as_str()),
+            Upstream::Target(..) => None,
+        };
+        let lists = path.into_iter().flat_map(|path| {
+            let index = self.by_directory();
+            let parents = path.trim_end_matches('/').match_indices('/');
+            let above = parents.filter_map(move |(end, _)| index.get(&path[..=end]));
+            let below = index
+                .range(path.to_owned()..)
+                .take_while(move |it| it.0.starts_with(path));
+            above.chain(below.map(|it| it.1))
+        });
+        lists
+            .flatten()
+            .map(|&(host, route)| (self.site(host), route))
+    }
+
+    fn by_directory(&self) -> &BTreeMap<String, Vec<(&'a Resource, usize)>> {
+        self.by_directory.get_or_init(|| {
+            let mut index = BTreeMap::<_, Vec<_>>::new();
+            for host in self.set.of_kind(Kind::VirtualHost) {
+                for (route, spec) in route_specs(host).iter().enumerate() {
                     for name in served_paths(spec) {
-                        index.entry(name).or_default().push((at, route));
+                        index.entry(name).or_default().push((&**host, route));
                     }
                 }
             }
             index
-        });
-        let parents = path.trim_end_matches('/').match_indices('/');
-        let above = parents.filter_map(move |(end, _)| index.get(&path[..=end]));
-        let below = index
-            .range(path.to_owned()..)
-            .take_while(move |it| it.0.starts_with(path));
-        above
-            .chain(below.map(|it| it.1))
-            .flatten()
-            .map(move |(at, route)| (&self.all[*at], *route))
-    }
-
-    fn routes_to_target(&self, upstream: &str) -> impl Iterator<Item = (&Site<'a>, usize)> {
-        let index = self.by_target.get_or_init(|| {
-            let mut pairs = Vec::new();
-            for (at, site) in self.all.iter().enumerate() {
-                pairs.extend(site.target_names().map(|name| (name, at)));
-            }
-            SiteIndex::new(&pairs)
-        });
-        // `Kind/[namespace/]name[:port]`. The colons of an implicit cluster are part of its name.
-        let last = upstream.rsplit_once('/').map_or(upstream, |it| it.1);
-        let name = match last.split_once(':') {
-            Some((service, _)) if upstream.starts_with("Service/") => service,
-            _ => last,
-        };
-        index.get(name).iter().flat_map(move |(_, at)| {
-            let site = &self.all[*at];
-            let routes = site.routes_to(upstream).into_iter().flatten();
-            routes.map(move |route| (site, *route))
         })
     }
 }
 
-/// An upstream without what may differ for the same application: the port of a Service, and the
-/// spelling of loopback.
-fn application(upstream: &str) -> &str {
-    match upstream.rsplit_once(':') {
-        Some((service, _)) if upstream.starts_with("Service/") => service,
-        Some((host, port))
-            if ["localhost", "127.0.0.1", "[::1]"]
-                .iter()
-                .any(|it| host.ends_with(it)) =>
-        {
-            port
-        }
-        _ => upstream,
+fn has_routes(resource: &Resource) -> bool {
+    match &resource.spec {
+        Spec::Listener(spec) => !spec.is_http(),
+        spec => matches!(spec, Spec::VirtualHost(_)),
     }
 }
 
-/// Whether two upstreams are the same, or one is a directory within the other.
-pub(super) fn overlaps(a: &str, b: &str) -> bool {
-    a == b || (a.starts_with('/') && (a.starts_with(b) || b.starts_with(a)))
+fn route_specs(resource: &Resource) -> &[RouteSpec] {
+    match &resource.spec {
+        Spec::VirtualHost(spec) => &spec.routes,
+        _ => &[],
+    }
 }
 
 /// Whether a route runs a `grpc_web` filter of its own or of its virtual host.
@@ -252,11 +239,12 @@ impl Entrance<'_> {
 }
 
 impl<'a> Site<'a> {
-    pub(super) fn new(resource: &'a Resource, is_internal: bool) -> Self {
+    fn new(resource: &'a Resource, is_internal: bool) -> Self {
         Self {
             resource,
             is_internal,
             restricts: OnceCell::new(),
+            reads_host: OnceCell::new(),
             routes: OnceCell::new(),
             by_upstream: OnceCell::new(),
         }
@@ -264,15 +252,13 @@ impl<'a> Site<'a> {
 
     /// Empty unless it is a virtual host.
     pub(super) fn specs(&self) -> &'a [RouteSpec] {
-        match &self.resource.spec {
-            Spec::VirtualHost(spec) => &spec.routes,
-            _ => &[],
-        }
+        route_specs(self.resource)
     }
 
     /// Whether it may keep a request from an upstream or a file. This compiles no route.
     pub(super) fn restricts(&self) -> bool {
-        let has_guard = |filters: &[FilterSpec]| !Guard::all(filters).is_empty();
+        let has_guard =
+            |filters: &[FilterSpec]| !filters.is_empty() && !Guard::all(filters).is_empty();
         let restricts = |route: &RouteSpec| {
             route.matches.client_ips.is_some()
                 || route.files.is_some()
@@ -286,6 +272,25 @@ impl<'a> Site<'a> {
         })
     }
 
+    /// Whether a route or one of its rules may treat the site's domains differently.
+    pub(super) fn reads_host(&self) -> bool {
+        let in_rules = |filters: &[FilterSpec]| {
+            !filters.is_empty() && Guard::all(filters).iter().any(Guard::reads_host)
+        };
+        let in_conditions = |it: &MatchSpec| {
+            !(it.headers.is_empty() && it.parts.is_empty()) && reads_host(&it.compile())
+        };
+        let in_route = |route: &RouteSpec| {
+            in_rules(&route.filters)
+                || in_conditions(&route.matches)
+                || route.redirect.iter().any(|it| it.host.is_some())
+        };
+        *self.reads_host.get_or_init(|| match &self.resource.spec {
+            Spec::VirtualHost(it) => in_rules(&it.filters) || it.routes.iter().any(in_route),
+            _ => false,
+        })
+    }
+
     pub(super) fn routes(&self) -> &Routes {
         self.routes.get_or_init(|| {
             let Spec::VirtualHost(spec) = &self.resource.spec else {
@@ -293,7 +298,6 @@ impl<'a> Site<'a> {
                     table: RouteTable::new(vec![Conditions::default()]),
                     has_grpc_web: false,
                     has_cors: false,
-                    reads_host: false,
                     limited: Vec::new(),
                     shared_guards: Vec::new(),
                     guards: vec![Vec::new()],
@@ -316,14 +320,10 @@ impl<'a> Site<'a> {
             let table = RouteTable::new(routes.iter().map(|it| it.matches.compile()).collect());
             let shared_guards = Guard::all(filters);
             let guards = Vec::from_iter(routes.iter().map(|it| Guard::all(&it.filters)));
-            let all_guards = || shared_guards.iter().chain(guards.iter().flatten());
-            let mut redirects = routes.iter().filter_map(|it| it.redirect.as_ref());
+            let mut all_guards = shared_guards.iter().chain(guards.iter().flatten());
             Box::new(Routes {
                 has_grpc_web: routes.iter().any(|it| translates_grpc_web(filters, it)),
-                has_cors: all_guards().any(Guard::is_cors),
-                reads_host: all_guards().any(Guard::reads_host)
-                    || table.conditions().iter().any(reads_host)
-                    || redirects.any(|it| it.host.is_some()),
+                has_cors: all_guards.any(Guard::is_cors),
                 limited: (0..routes.len())
                     .filter(|at| routes[*at].matches.client_ips.is_some())
                     .collect(),
@@ -335,95 +335,61 @@ impl<'a> Site<'a> {
         })
     }
 
-    /// The names of its Clusters and Services without their namespaces.
-    fn target_names(&self) -> impl Iterator<Item = &'a str> + use<'a> {
-        let listener: Option<&'a ListenerSpec> = match &self.resource.spec {
-            Spec::Listener(spec) => Some(spec),
-            _ => None,
-        };
-        let of_listener = listener
-            .into_iter()
-            .flat_map(|spec| spec.routes.iter().map(|it| &it.to).chain(&spec.to));
-        let of_routes = self.specs().iter().filter_map(|it| it.to.as_ref());
-        let targets = of_routes.chain(of_listener).flat_map(Targets::iter);
-        let references =
-            targets.flat_map(|it| it.cluster_reference().into_iter().chain(&it.service));
-        references.map(|it| it.name())
-    }
-
-    /// The indexes of the routes to a Cluster or Service.
-    fn routes_to(&self, upstream: &str) -> Option<&Vec<usize>> {
-        self.by_upstream().get(upstream)
-    }
-
     /// Each of its upstreams, once.
-    pub(super) fn upstream_names(&self) -> impl Iterator<Item = &str> {
-        self.by_upstream().keys().map(String::as_str)
+    pub(super) fn distinct_upstreams(&self) -> impl Iterator<Item = &Upstream> {
+        self.by_upstream().keys()
     }
 
     /// Whether any of its routes may lead to the same application or files as `upstream`.
-    pub(super) fn reaches(&self, upstream: &str) -> bool {
-        self.upstream_names()
-            .any(|it| overlaps(it, upstream) || application(it) == application(upstream))
+    pub(super) fn reaches(&self, upstream: &Upstream) -> bool {
+        self.distinct_upstreams()
+            .any(|it| it.overlaps(upstream) || it.is_same_application(upstream))
     }
 
-    fn by_upstream(&self) -> &BTreeMap<String, Vec<usize>> {
+    fn by_upstream(&self) -> &BTreeMap<Upstream, Vec<usize>> {
         self.by_upstream.get_or_init(|| {
-            let mut index = BTreeMap::<String, Vec<usize>>::new();
-            for (route, names) in self.upstreams().into_iter().enumerate() {
-                for name in names {
-                    index.entry(name).or_default().push(route);
-                }
+            let mut index = BTreeMap::<_, Vec<_>>::new();
+            for (route, upstream) in self.all_upstreams() {
+                index.entry(upstream).or_default().push(route);
             }
             index
         })
     }
 
-    /// For each route, the names of its Clusters and Services, and its directory.
-    fn upstreams(&self) -> Vec<Vec<String>> {
-        let namespace = self.resource.namespace();
-        match &self.resource.spec {
+    /// For each route, its upstreams.
+    fn upstreams(&self) -> Vec<Vec<Upstream>> {
+        let count = match &self.resource.spec {
+            Spec::VirtualHost(spec) => spec.routes.len(),
+            _ => 1,
+        };
+        let mut all = vec![Vec::new(); count];
+        for (route, upstream) in self.all_upstreams() {
+            all[route].push(upstream);
+        }
+        all
+    }
+
+    /// Its Clusters, Services and directories, each with the index of the route.
+    fn all_upstreams(&self) -> Box<dyn Iterator<Item = (usize, Upstream)> + 'a> {
+        let resource = self.resource;
+        let of_targets = move |it| Upstream::of_targets(it, resource.namespace());
+        match &resource.spec {
             Spec::VirtualHost(spec) => {
-                let of_route = |route: &RouteSpec| -> Vec<String> {
-                    route
-                        .to
-                        .iter()
-                        .flat_map(|it| names(it, namespace))
-                        .chain(served_paths(route))
-                        .collect()
-                };
-                spec.routes.iter().map(of_route).collect()
+                let routes = spec.routes.iter().enumerate();
+                let routes = routes.filter(|(_, it)| it.to.is_some() || it.files.is_some());
+                Box::new(routes.flat_map(move |(index, route)| {
+                    let directories = served_paths(route).into_iter().map(Upstream::Directory);
+                    let all = route.to.iter().flat_map(of_targets).chain(directories);
+                    all.map(move |it| (index, it))
+                }))
             }
             Spec::Listener(spec) => {
                 let all = spec.routes.iter().map(|it| &it.to).chain(&spec.to);
-                vec![all.flat_map(|it| names(it, namespace)).collect()]
+                Box::new(all.flat_map(of_targets).map(|it| (0, it)))
             }
-            _ => vec![vec![self.resource.id().to_string()]],
+            _ => Box::new([(0, Upstream::Target(resource.id(), None))].into_iter()),
         }
     }
-}
-
-fn names(targets: &Targets, namespace: &Arc<str>) -> Vec<String> {
-    let mut all = Vec::new();
-    for target in targets.iter().filter(|it| it.weight > 0) {
-        let port = target
-            .port
-            .as_ref()
-            .map(|it| format!(":{it}"))
-            .unwrap_or_default();
-        all.extend(
-            target
-                .cluster_reference()
-                .map(|it| format!("Cluster/{}", it.resolve(namespace))),
-        );
-        all.extend(
-            target
-                .service
-                .iter()
-                .map(|it| format!("Service/{}{port}", it.resolve(namespace))),
-        );
-    }
-    all
 }
 
 /// The route's directory and its fixed files elsewhere, each with a trailing slash.

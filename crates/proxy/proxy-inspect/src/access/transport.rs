@@ -1,8 +1,8 @@
 //! The protections of connections: addresses, TLS on both sides, and trust in proxies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use proxy_config::analysis::may_overlap;
+use proxy_config::analysis::{IndexedSet, may_overlap};
 use proxy_config::compiled::{
     Defaults, ForwardedClientCert, ForwardingPolicy, ProxyProtocolPolicy,
 };
@@ -17,7 +17,7 @@ use super::findings::{Findings, Gap, added};
 
 pub(super) fn compare(
     before: &ConfigSet,
-    after: &ConfigSet,
+    after: &IndexedSet,
     changed: &[ResourceId],
     findings: &mut Findings,
 ) {
@@ -66,8 +66,9 @@ fn gains_ca(old: &SecretSpec, new: &SecretSpec) -> bool {
 }
 
 /// Reports the Listeners and Clusters that verify their peers with one of `secrets`.
-fn add_ca_grants(after: &ConfigSet, secrets: &BTreeSet<&ResourceId>, findings: &mut Findings) {
-    for user in after.resources() {
+fn add_ca_grants(after: &IndexedSet, secrets: &BTreeSet<&ResourceId>, findings: &mut Findings) {
+    let users = secrets.iter().flat_map(|id| after.referrers(id));
+    for user in BTreeMap::from_iter(users.map(|it| (it.id(), it))).into_values() {
         for reference in user.spec.references(user.namespace()) {
             let (topic, trust) = match reference.path.as_str() {
                 _ if !secrets.contains(&reference.target) => continue,

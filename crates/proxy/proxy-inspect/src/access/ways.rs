@@ -9,8 +9,9 @@ use proxy_config::{Conditions, PathCondition};
 use super::examples::Example;
 use super::filters::{Guard, chain_gaps, header_gaps};
 use super::findings::{Gap, OpenedRoute};
-use super::sites::{Entrance, Routes, Site, Sites, directory, overlaps};
+use super::sites::{Entrance, Routes, Site, Sites, directory};
 use super::transport::{is_encrypted, is_loopback, needs_certificate};
+use super::upstream::Upstream;
 
 /// A site on one listener. Service calls have no listener.
 #[derive(Clone, Copy)]
@@ -83,11 +84,14 @@ impl<'a> Place<'a> {
     }
 
     pub(super) fn reads_host(self) -> bool {
-        self.routes().reads_host || self.inherited().any(Guard::reads_host)
+        let mut guards = self.listener.into_iter().flat_map(|it| &it.guards);
+        self.site.reads_host() || guards.any(Guard::reads_host)
     }
 
     pub(super) fn redirects_to_https(self, host: &str) -> bool {
-        self.ways().any(|it| it.redirects_to_https(host))
+        // Unlike `ways`, this compiles no route.
+        (0..self.site.specs().len())
+            .any(|index| Way { place: self, index }.redirects_to_https(host))
     }
 
     fn is_loopback(self) -> bool {
@@ -117,12 +121,12 @@ impl<'a> Way<'a> {
         }
     }
 
-    pub(super) fn upstreams(self) -> &'a [String] {
+    pub(super) fn upstreams(self) -> &'a [Upstream] {
         &self.place.routes().upstreams[self.index]
     }
 
-    pub(super) fn reaches(self, upstream: &str) -> bool {
-        self.upstreams().iter().any(|it| overlaps(it, upstream))
+    pub(super) fn reaches(self, upstream: &Upstream) -> bool {
+        self.upstreams().iter().any(|it| it.overlaps(upstream))
     }
 
     pub(super) fn own_guards(self) -> &'a [Guard] {
@@ -283,10 +287,11 @@ impl<'a> Way<'a> {
             .upstreams
             .iter()
             .flatten()
-            .any(|it| served.starts_with(it.as_str()))
+            .any(|it| matches!(it, Upstream::Directory(it) if served.starts_with(it)))
         {
             return None;
         }
+        let served = Upstream::Directory(served);
         let is_below = |way: &Self| {
             let theirs = way.spec().and_then(|it| it.files.as_deref());
             let theirs = theirs.map_or(root, |it| Path::new(&it.root));

@@ -8,6 +8,7 @@
 //! Resources in a dry run take no part in this. A call that is allowed is judged a second time with
 //! them, to find what enforcing all of them would deny.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -172,6 +173,11 @@ impl Policy {
         let labels = self.labels.get(service);
         let segments = self.segments.iter().map(|it| &**it);
         segments.filter(move |segment| segment.selects(&service.namespace, labels))
+    }
+
+    /// Records the labels by which Segments select this Service.
+    pub fn set_labels(&mut self, service: ResourceName, labels: &BTreeMap<String, String>) {
+        self.labels.insert(service, labels.into());
     }
 
     /// The mesh's default for services without an Authorization.

@@ -1,5 +1,6 @@
 //! Keeps a node's policy up to date, and warns about policies that may not do what was meant.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proxy_syntax::Diagnostic;
@@ -13,10 +14,12 @@ use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::segment::{Segment, SegmentSpec};
 use crate::kind::service::port::DeclaredPort;
 use crate::kind::{Kind, ResourceKind, Spec};
+use crate::pipeline::indexed::IndexedSet;
+use crate::pipeline::link::Linked;
 use crate::pipeline::set::ConfigSet;
 use crate::policy::default_authorization::DefaultAuthorizationSpec;
 use crate::value::labels::Labels;
-use crate::value::name::ResourceName;
+use crate::value::name::{DEFAULT_NAMESPACE, ResourceName};
 
 impl Projection<'_> {
     /// The policy keeps its `Arc` unless one of its inputs was touched.
@@ -58,12 +61,17 @@ impl Projection<'_> {
     }
 }
 
-/// Compiles only the policy of `set`. Linking would drop a resource whose Secret is absent.
-pub fn unlinked_policy(set: &ConfigSet) -> Policy {
+/// Compiles only the part of the policy that covers `services`, without the labels of any Service.
+/// Linking would drop a resource whose Secret is absent.
+pub fn unlinked_policy(set: &IndexedSet, services: &BTreeSet<ResourceId>) -> Policy {
     let (mut policy, mut outputs) = (Policy::default(), Outputs::default());
     let mut segments = Vec::new();
-    let kinds = [Kind::Service, Kind::Segment, Kind::Authorization];
-    for resource in kinds.into_iter().flat_map(|it| set.of_kind(it)) {
+    let covering = services
+        .iter()
+        .flat_map(|it| set.authorizations_of(&it.name));
+    let covering = BTreeSet::from_iter(covering).into_iter();
+    let authorizations = covering.filter_map(|id| set.resource(id));
+    for resource in set.of_kind(Kind::Segment).chain(authorizations) {
         match &resource.spec {
             Spec::Segment(spec) => {
                 let segment = || Segment::new(spec, &resource.metadata.name);
@@ -77,9 +85,7 @@ pub fn unlinked_policy(set: &ConfigSet) -> Policy {
                 };
                 policy.replace(None, spec.compile(&context).map(Arc::new));
             }
-            _ => {
-                policy.labels.insert(resource.name(), labels_of(resource));
-            }
+            _ => {}
         }
     }
     policy.segments = segments.into();
@@ -91,24 +97,57 @@ fn labels_of(service: &Resource) -> Labels {
     Labels::from(&service.metadata.labels)
 }
 
-/// The warnings that depend on several resources.
-pub(super) fn warnings(set: &ConfigSet) -> Vec<Diagnostic> {
-    let mut warnings = Vec::new();
-    for (resource, spec) in authorizations(set) {
-        warn_about_rules(set, resource, spec, &mut warnings);
-        warnings.extend(deny_without_allow(set, resource, spec));
+/// The warnings about each of `ids` that depend on other resources.
+pub(super) fn warnings(linked: &Linked, ids: &BTreeSet<ResourceId>) -> Vec<Diagnostic> {
+    let (set, mut warnings) = (&linked.applied, Vec::new());
+    let of_kind = |kind| {
+        let ids = ids.iter().filter(move |id| id.kind == kind);
+        ids.filter_map(|id| set.resource(id))
+    };
+    for resource in of_kind(Kind::Authorization) {
+        if let Spec::Authorization(spec) = &resource.spec {
+            warn_about_rules(set, resource, spec, &mut warnings);
+            warnings.extend(deny_without_allow(linked, resource, spec));
+        }
     }
-    let segments = set.of_kind(Kind::Segment);
-    warnings.extend(segments.filter_map(|segment| excluded_member(set, segment)));
+    warnings.extend(of_kind(Kind::Segment).filter_map(|it| excluded_member(set, it)));
     warnings
 }
 
-fn authorizations(set: &ConfigSet) -> impl Iterator<Item = (&Resource, &AuthorizationSpec)> {
-    let resources = set.of_kind(Kind::Authorization);
-    resources.filter_map(|resource| match &resource.spec {
-        Spec::Authorization(spec) => Some((&**resource, spec)),
-        _ => None,
-    })
+/// The Authorizations and Segments whose warnings depend on `id`, or would if it existed.
+pub(super) fn dependents(linked: &Linked, id: &ResourceId) -> Vec<ResourceId> {
+    let (set, index) = (&linked.applied, &linked.index);
+    match set.resource(id).map(|it| (it, &it.spec)) {
+        _ if id.kind == Kind::Service => {
+            let naming = index.authorizations_naming(&id.name);
+            let authorizations = index.authorizations_of(&id.name).chain(naming).cloned();
+            let segments = set.of_kind(Kind::Segment).map(|it| it.id());
+            authorizations.chain(segments).collect()
+        }
+        Some((resource, Spec::Authorization(spec))) => overlapping(linked, resource, spec)
+            .map(|it| it.id())
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// The Authorizations that may cover the same Service as `resource`, including itself.
+fn overlapping<'a>(
+    linked: &'a Linked,
+    resource: &'a Resource,
+    spec: &AuthorizationSpec,
+) -> Box<dyn Iterator<Item = &'a Arc<Resource>> + 'a> {
+    let (set, namespace) = (&linked.applied, resource.namespace());
+    match &spec.service {
+        Some(service) => {
+            let ids = linked.index.authorizations_of(&service.within(namespace));
+            Box::new(ids.filter_map(|id| set.resource(id)))
+        }
+        None => {
+            let all = set.of_kind(Kind::Authorization);
+            Box::new(all.filter(move |it| it.namespace() == namespace))
+        }
+    }
 }
 
 fn service(set: &ConfigSet, name: ResourceName) -> Option<&Arc<Resource>> {
@@ -185,18 +224,15 @@ fn warn_about_rules(
 
 /// Deny rules, and rules for logins, suggest that other calls stay allowed, but they do not.
 fn deny_without_allow(
-    set: &ConfigSet,
+    linked: &Linked,
     resource: &Resource,
     spec: &AuthorizationSpec,
 ) -> Option<Diagnostic> {
-    let allows_some = |(other, rules): (&Resource, &AuthorizationSpec)| {
-        other.namespace() == resource.namespace()
-            && rules.allow.iter().any(|it| it.logins.is_none())
-            && (spec.service.is_none() || rules.service.is_none() || rules.service == spec.service)
-    };
+    let allows_some = |it: &AuthorizationSpec| it.allow.iter().any(|it| it.logins.is_none());
     let denies_all = spec.rules().next().is_some()
-        && !allows_some((resource, spec))
-        && !authorizations(set).any(allows_some);
+        && !allows_some(spec)
+        && !overlapping(linked, resource, spec)
+            .any(|other| matches!(&other.spec, Spec::Authorization(it) if allows_some(it)));
     let text = "a service with an Authorization accepts only what a rule allows, so this denies \
                 every call; to allow the rest, add `allow: [{ from: [\"*\"] }]`";
     let field = if spec.deny.is_empty() {
@@ -217,8 +253,8 @@ pub(super) fn excluded_member(set: &ConfigSet, resource: &Resource) -> Option<Di
     }
     let segment = Segment::new(spec, &resource.metadata.name);
     let excluded = set.of_kind(Kind::Service).find(|service| {
-        let labels = labels_of(service);
-        segment.labels.is_subset_of(&labels) && !segment.selects(service.namespace(), Some(&labels))
+        &**service.namespace() != DEFAULT_NAMESPACE
+            && segment.selects_written(DEFAULT_NAMESPACE, &service.metadata.labels)
     })?;
     let text = format!(
         "{} has these labels, but is not a member, because they apply only in the namespace \

@@ -5,7 +5,7 @@
 //! Only admission checks this, because it alone knows the writer. `tests/config/boundary.rs`
 //! classifies every field that could name something outside.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -34,12 +34,7 @@ const USE_SECRET: &str = "only an administrator may use a key from the nodes' fi
 pub struct Boundary<'a> {
     config: &'a Validated,
     node_ips: BTreeSet<IpAddr>,
-    /// The domains of the edge's virtual hosts: the exact ones by name, and the patterns.
-    names: BTreeMap<&'a str, Vec<Served<'a>>>,
-    patterns: Vec<Served<'a>>,
 }
-
-type Served<'a> = (&'a Authority, &'a Resource);
 
 /// The errors of one resource.
 struct Verdict<'a> {
@@ -51,24 +46,7 @@ struct Verdict<'a> {
 impl<'a> Boundary<'a> {
     /// `node_ips` are the addresses that the nodes are known to have.
     pub fn new(config: &'a Validated, node_ips: BTreeSet<IpAddr>) -> Self {
-        let (mut names, mut patterns) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-        let resources = config.resources();
-        let hosts = resources.of_kind(Kind::VirtualHost);
-        for host in hosts.filter(|it| !(resources.has_services() && is_service_host(it))) {
-            for domain in domains(host) {
-                match &domain.domain {
-                    Domain::Exact(name) => names.entry(&**name).or_default(),
-                    _ => &mut patterns,
-                }
-                .push((domain, &**host));
-            }
-        }
-        Self {
-            config,
-            node_ips,
-            names,
-            patterns,
-        }
+        Self { config, node_ips }
     }
 
     /// What `resource` uses without consent. It keeps the domains and skipped filters of its
@@ -200,6 +178,26 @@ impl<'a> Boundary<'a> {
         }
     }
 
+    /// At least the domains of the edge that overlap `domain`, each with its virtual host.
+    fn may_overlap<'d>(
+        &self,
+        domain: &'d Domain,
+    ) -> impl Iterator<Item = (&'a Authority, &'a Arc<Resource>)> + use<'a, 'd> {
+        let (set, index) = (self.config.resources(), &self.config.linked.index);
+        let name = match domain {
+            Domain::Exact(name) => Some(name),
+            _ => None,
+        };
+        let patterns = name.into_iter().flat_map(|it| Domain::matching(it));
+        let matching = patterns.flat_map(|it| index.hosts_with(it));
+        let matching = matching.filter_map(|(domain, id)| Some((domain, set.resource(id)?)));
+        let all = name.is_none().then(|| set.of_kind(Kind::VirtualHost));
+        let all = (all.into_iter().flatten())
+            .flat_map(|host| domains(host).iter().map(move |it| (it, host)));
+        let has_services = set.has_services();
+        (matching.chain(all)).filter(move |(_, host)| !(has_services && is_service_host(host)))
+    }
+
     fn check_domains(&self, previous: Option<&Resource>, verdict: &mut Verdict<'_>) {
         let host = verdict.resource;
         if self.config.resources().has_services() && is_service_host(host) {
@@ -211,12 +209,7 @@ impl<'a> Boundary<'a> {
             {
                 continue;
             }
-            let names = match &own.domain {
-                Domain::Exact(name) => self.names.range(&**name..=&**name),
-                _ => self.names.range::<str, _>(..),
-            };
-            let mut served = names.flat_map(|it| it.1).chain(&self.patterns);
-            let overlap = served.find(|(domain, other)| {
+            let overlap = self.may_overlap(&own.domain).find(|(domain, other)| {
                 // A granted part of its pattern loses nothing to it.
                 let is_exception = || {
                     let grant = self.grant(other.namespace());

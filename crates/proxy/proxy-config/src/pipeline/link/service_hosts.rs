@@ -122,10 +122,10 @@ impl Linked {
         errors
     }
 
-    /// A warning for each domain under `.skein` that routes no service call.
-    pub(crate) fn service_host_warnings(&self) -> Vec<Diagnostic> {
+    /// A warning for each domain of `ids` under `.skein` that routes no service call.
+    pub(super) fn service_host_warnings(&self, ids: &BTreeSet<ResourceId>) -> Vec<Diagnostic> {
         let mut warnings = Vec::new();
-        let hosts = self.service_hosts();
+        let hosts = ids.iter().filter(|id| id.kind == Kind::VirtualHost);
         for host in hosts.filter_map(|id| self.applied.resource(id)) {
             for (index, authority) in domains(host).iter().enumerate() {
                 if let Some(text) =

@@ -79,6 +79,7 @@ fn a_route_index_is_rebuilt_only_when_its_virtual_host_changes() {
         to.targets[0].cluster.endpoints[0].address.to_string()
     };
     assert_eq!(endpoint(&moved), "10.0.0.2:80");
-    let warnings = [&first, &moved, &changed].map(|linked| linked.warnings().len());
+    let ids = set.resources().map(|it| it.id()).collect();
+    let warnings = [&first, &moved, &changed].map(|linked| linked.warnings(&ids).len());
     assert_eq!(warnings, [1, 1, 0]);
 }

@@ -35,7 +35,11 @@ pub(super) fn validate_links(
     // A Secret can make an unchanged Settings too large.
     let mut changed_secret = None;
     for dependency in resource.spec.references(resource.namespace()) {
-        let only_target_changed = !is_changed && changes.contains(&dependency.target);
+        // The applied resources are consistent, so a link between two unchanged ones holds.
+        if !is_changed && !changes.contains(&dependency.target) {
+            continue;
+        }
+        let only_target_changed = !is_changed;
         if only_target_changed && dependency.target.kind == Kind::Secret {
             changed_secret = Some(dependency.target.clone());
         }

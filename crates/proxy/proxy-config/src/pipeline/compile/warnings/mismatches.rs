@@ -1,13 +1,13 @@
 //! Finds settings that do not fit their cluster.
 
-use std::cell::LazyCell;
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 
 use proxy_syntax::Diagnostic;
 
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::split::Traffic;
 use crate::kind::{Kind, Spec};
+use crate::pipeline::link::Linked;
 use crate::pipeline::set::ConfigSet;
 use crate::policy::balance::Balance;
 use crate::policy::upstream_http::UpstreamHttp;
@@ -35,24 +35,20 @@ pub(super) fn unused_hashes(set: &ConfigSet, hosts: &[&Resource]) -> Vec<Diagnos
     warnings
 }
 
-/// HTTP/1.1 clusters that offer h2.
-pub(super) fn unusable_h2(set: &ConfigSet) -> Vec<Diagnostic> {
+/// The HTTP/1.1 clusters among `ids` that offer h2.
+pub(super) fn unusable_h2(linked: &Linked, ids: &BTreeSet<ResourceId>) -> Vec<Diagnostic> {
     // The clients of a TCP listener choose the protocol themselves.
-    let tcp_only =
-        LazyCell::new(|| &targets(set, Kind::Listener) - &targets(set, Kind::VirtualHost));
+    let is_tcp_only = |id: &ResourceId| {
+        let is_used_by = |kind| linked.referrers(id).any(|it| it.kind == kind);
+        is_used_by(Kind::Listener) && !is_used_by(Kind::VirtualHost)
+    };
     let text = "requests use HTTP/1.1, and fail if an endpoint selects h2; set `http: auto`, or \
                 remove h2";
-    set.of_kind(Kind::Cluster)
-        .filter(|cluster| is_h1_offering_h2(cluster) && !tcp_only.contains(&cluster.id()))
+    let clusters = ids.iter().filter(|id| id.kind == Kind::Cluster);
+    (clusters.filter_map(|id| linked.applied.resource(id)))
+        .filter(|cluster| is_h1_offering_h2(cluster) && !is_tcp_only(&cluster.id()))
         .map(|cluster| cluster.diagnostic("tls.alpn", text))
         .collect()
-}
-
-/// Everything that the resources of one kind refer to.
-fn targets(set: &ConfigSet, kind: Kind) -> HashSet<ResourceId> {
-    let resources = set.of_kind(kind);
-    let references = resources.flat_map(|it| it.spec.references(it.namespace()));
-    references.map(|it| it.target).collect()
 }
 
 fn ignores_hash(target: &Resource) -> bool {

@@ -5,11 +5,12 @@
 //! virtual host lists exactly, or that several might serve.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use proxy_syntax::Diagnostic;
 
+use crate::kind::dependency::ClaimKey;
 use crate::kind::resource::Resource;
 use crate::kind::virtual_host::VirtualHostSpec;
 use crate::kind::virtual_host::action::Action;
@@ -143,12 +144,11 @@ struct Port<'a> {
 struct Sites<'a> {
     linked: &'a Linked,
     ports: Vec<Port<'a>>,
-    hosts: HashMap<&'a Authority, Vec<&'a Resource>>,
 }
 
 impl<'a> Sites<'a> {
     fn new(linked: &'a Linked) -> Self {
-        let (mut ports, mut hosts) = (Vec::new(), HashMap::<_, Vec<_>>::new());
+        let mut ports = Vec::new();
         for listener in linked.applied.of_kind(Kind::Listener) {
             if let Spec::Listener(spec) = &listener.spec
                 && spec.is_http()
@@ -165,16 +165,15 @@ impl<'a> Sites<'a> {
                 }));
             }
         }
-        for host in linked.applied.of_kind(Kind::VirtualHost) {
-            for authority in domains(host) {
-                hosts.entry(authority).or_default().push(&**host);
-            }
-        }
-        Self {
-            linked,
-            ports,
-            hosts,
-        }
+        Self { linked, ports }
+    }
+
+    /// The virtual hosts that list exactly this domain.
+    fn listing(&self, authority: Authority) -> Vec<&'a Resource> {
+        let Linked { index, applied, .. } = self.linked;
+        let ids = index.claimants(ClaimKey::Domain(authority));
+        ids.filter_map(|id| Some(&**applied.resource(id)?))
+            .collect()
     }
 
     /// Requests that are likely to match `conditions`, for each scheme that `host` is served with.
@@ -293,21 +292,17 @@ impl<'a> Sites<'a> {
     fn destination(&self, hop: &Hop<'_>, next: &Request<'_>) -> Option<&'a Resource> {
         let (name, port) = split_host(&next.authority).ok()?;
         // A wildcard does not show that a name points to this mesh, unless the client came by it.
-        let mut patterns = vec![Domain::Exact((*name).into())];
-        if split_host(&hop.request.authority).ok()?.0 == name {
-            let dots = || name.match_indices('.').map(|(at, _)| at);
-            patterns.extend(dots().map(|at| Domain::Suffix(name[at..].into())));
-            patterns.extend(dots().rev().map(|at| Domain::Prefix(name[..=at].into())));
-            patterns.push(Domain::Any);
-        }
+        let is_same_name = split_host(&hop.request.authority).ok()?.0 == name;
+        let patterns =
+            Domain::matching(&name).filter(|it| is_same_name || matches!(it, Domain::Exact(_)));
         let with_ports = |domain: Domain| {
             [port, None].map(|port| Authority {
                 domain: domain.clone(),
                 port,
             })
         };
-        let patterns = patterns.into_iter().flat_map(with_ports);
-        let by_precedence: Vec<_> = patterns.filter_map(|it| self.hosts.get(&it)).collect();
+        let patterns = patterns.flat_map(with_ports);
+        let by_precedence: Vec<_> = patterns.map(|it| self.listing(it)).collect();
 
         let ports = || self.ports.iter().filter(|it| it.scheme == next.scheme);
         let number = port.unwrap_or_else(|| default_port(next.scheme));
@@ -320,11 +315,7 @@ impl<'a> Sites<'a> {
                     move |it: &&Resource| self.linked.applied.may_serve(port.listener, it);
                 let mut all = by_precedence.iter();
                 let best = all.find(|hosts| hosts.iter().any(is_served));
-                best.copied()
-                    .into_iter()
-                    .flatten()
-                    .copied()
-                    .filter(is_served)
+                best.into_iter().flatten().copied().filter(is_served)
             });
         let found = candidates.next()?;
         let is_certain = candidates.all(|it| std::ptr::eq(it, found));

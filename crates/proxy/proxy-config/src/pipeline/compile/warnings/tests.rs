@@ -15,7 +15,7 @@ const TLS: &str = "{kind: Listener, name: tls, bind: ':8443', protocol: http, tl
 const OK: &str = "respond: {status: 200}";
 
 /// A Secret whose "certificate" is just its names, which is all that [`dns_names`] needs.
-fn secret(name: &str, names: &str) -> String {
+pub(super) fn secret(name: &str, names: &str) -> String {
     format!(
         "{{kind: Secret, name: {name}, private_key: 'sealed:0123456789abcdef:AAAA', \
          certificate_chain: \"-----BEGIN CERTIFICATE-----\\n{}\\n-----END CERTIFICATE-----\"}}",
@@ -23,7 +23,7 @@ fn secret(name: &str, names: &str) -> String {
     )
 }
 
-fn dns_names(chain: &str) -> Vec<String> {
+pub(super) fn dns_names(chain: &str) -> Vec<String> {
     let names = String::from_utf8(pem::parse(chain).unwrap().into_contents()).unwrap();
     names.split(' ').map(str::to_owned).collect()
 }
