@@ -52,6 +52,8 @@ pub(super) struct ServiceSockets {
     workers: usize,
     file: Option<PathBuf>,
     addresses: ServiceAddresses,
+    /// The Services that `addresses` were last assigned for.
+    assigned: Services,
     /// The addresses as they were last saved, for the workers.
     saved: watch::Sender<Arc<ServiceAddresses>>,
     /// The callees whose addresses are to be bound.
@@ -84,6 +86,7 @@ impl ServiceSockets {
             in_use: BTreeSet::new(),
             saved: watch::Sender::new(Arc::new(addresses.clone())),
             addresses,
+            assigned: Services::default(),
             options: Arc::new(options),
             workers,
             file,
@@ -185,12 +188,10 @@ impl ServiceSockets {
         }
         // A node may start without a config, so the addresses outlast one that has no Service.
         if !config.services.is_empty() {
-            let names = config.services.values().map(|service| &service.name);
-            let names: BTreeSet<_> = names.collect();
-            self.addresses.assign(&names);
+            self.assign_addresses(&config.services);
             self.requested.retain(|it| {
                 let is_kept = it.instance.is_none() || self.addresses.get(it).is_some();
-                self.options.has_dns && is_kept && names.contains(&it.service)
+                self.options.has_dns && is_kept && config.services.get(&it.service).is_some()
             });
             let was_in_use = std::mem::take(&mut self.in_use);
             let mut update = Update {
@@ -214,6 +215,16 @@ impl ServiceSockets {
         self.status = Arc::new(status);
         let close = before.values().map(|listener| listener.bound).collect();
         SocketChanges { opened, close }
+    }
+
+    /// Passes over the Services only if one was added or removed.
+    fn assign_addresses(&mut self, services: &Services) {
+        let previous = std::mem::replace(&mut self.assigned, services.clone());
+        let mut changes = services.changed_since(&previous);
+        if changes.any(|it| it.before.is_none() || it.after.is_none()) {
+            let names = services.values().map(|service| &service.name);
+            self.addresses.assign(&names.collect());
+        }
     }
 
     /// An HTTP listener with the routes of the services.
