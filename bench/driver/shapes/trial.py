@@ -11,13 +11,15 @@ from ..cost.servers import START_SECONDS, Servers
 from ..process import wait_for
 from ..proxies import Job
 from .configs import Document, Shape, text
-from .meters import Meter, memory_mib, reset_peak, run_plainly
+from .meters import CpuTime, Meter, memory_mib, reset_peak, run_plainly
 
 SMALL, LARGE, UNCHANGED, VALIDATE = OPERATIONS = ("small-change", "large-change", "unchanged", "validate")
 # Valgrind slows the node, so heartbeats at the usual rate would weigh too much.
 NODE_FLAGS = ["--heartbeat-interval=2s", "--election-timeout=10s"]
 # How long an idle node takes to return freed memory.
 RELEASE_SECONDS = 6
+# The CPU time in a second of an idle node, even under valgrind.
+QUIET_MS_MAX = 150
 
 
 @dataclasses.dataclass
@@ -73,6 +75,7 @@ class Trial:
     def load(self, config: list[Document]) -> None:
         self.path.write_text(text(config))
         self.node.ask(*self.arguments, "--wait=600s")
+        wait_for("the node has finished loading the config", self._is_quiet, START_SECONDS, 0)
         self.meter.start(self.process)
 
     def validate(self) -> Cost:
@@ -116,6 +119,13 @@ class Trial:
         """Reads the log, because `--wait` would add a number of polls that depends on timing."""
         wait_for("the node has applied the change", lambda: self._applied() >= count, START_SECONDS, 0.02)
         time.sleep(self.meter.settle_seconds)
+
+    def _is_quiet(self) -> bool:
+        """Saving a large config and reviewing its clusters go on after it is active."""
+        clock = CpuTime()
+        clock.start(self.process)
+        time.sleep(1)
+        return clock.lap(self.process, "quiet") < QUIET_MS_MAX
 
     def _applied(self) -> int:
         self.process.check()
