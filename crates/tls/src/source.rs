@@ -134,6 +134,14 @@ impl Contents {
     }
 }
 
+/// Like [`read`], but does not copy the text of a resource.
+pub(crate) fn read_shared(file: &PemSource) -> Result<Arc<[u8]>, LoadError> {
+    match &file.location {
+        Location::File(_) => read(file).map(Arc::from),
+        Location::Inline(_, text) => Ok(Arc::clone(text).into()),
+    }
+}
+
 pub(crate) fn read(file: &PemSource) -> Result<Vec<u8>, LoadError> {
     let path = match &file.location {
         Location::File(path) => path,

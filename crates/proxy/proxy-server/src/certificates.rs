@@ -13,14 +13,14 @@ use std::time::Duration;
 use std::{io, thread};
 
 use parking_lot::Mutex;
-use proxy_config::compiled::{ClusterTls, CompiledConfig, Listener, ResourceName};
+use proxy_config::compiled::{ClusterTls, CompiledConfig, ResourceName};
 use proxy_secrets::PrivateKeys;
 use tls::{
     ClientContext, Expiry, LoadError, ServerContext, ServerSettings, SharedTickets, TicketKeys,
 };
 use tokio::sync::watch;
 
-use crate::certificates::settings::{acceptor_settings, connector_settings};
+use crate::certificates::settings::{TlsServer, acceptor_settings, connector_settings};
 use crate::cluster::{ClusterShared, SharedClusters};
 
 /// Each TLS listener's acceptor, or the reason it could not be loaded, by listener name.
@@ -49,7 +49,7 @@ pub(crate) struct Certificates {
 pub(crate) struct Loaded {
     acceptors: BTreeMap<ResourceName, Arc<ServerContext>>,
     /// The most recently loaded acceptor of each listener, with the config it was loaded for.
-    last_loaded: BTreeMap<ResourceName, (Arc<Listener>, Arc<ServerContext>)>,
+    last_loaded: BTreeMap<ResourceName, TlsServer>,
     /// By cluster key.
     clusters: BTreeMap<Arc<str>, ClusterEntry>,
     /// The clusters that have an error.
@@ -97,7 +97,8 @@ impl Certificates {
         })
     }
 
-    /// Loads the acceptors of a config's TLS listeners. Unchanged ones are reused.
+    /// Loads the acceptors of a config's TLS listeners. Unchanged ones are reused, and so are the
+    /// unchanged certificates of the others.
     pub(crate) fn load_listeners(&self, config: &CompiledConfig) -> ListenerAcceptors {
         let configured = config.listeners.values();
         let configured = configured.filter_map(|listener| Some((listener, listener.tls.as_ref()?)));
@@ -105,9 +106,10 @@ impl Certificates {
         for (listener, tls) in configured {
             let name = &listener.name;
             let current = self.loaded.lock().acceptors.get(name).cloned();
-            if let Some(current) = current
-                .as_ref()
-                .filter(|current| self.is_loaded_for(current, listener))
+            let previous = self.last_loaded(name);
+            if let Some((current, previous)) = current.as_ref().zip(previous.as_ref())
+                && Arc::ptr_eq(current, &previous.context)
+                && previous.listener.tls == listener.tls
             {
                 acceptors.insert(name.clone(), Ok(current.clone()));
                 continue;
@@ -116,15 +118,18 @@ impl Certificates {
                 keys: self.ticket_keys.clone(),
                 listener: name.to_string(),
             });
-            let settings =
-                acceptor_settings(tls, &*self.keys).map(|it| ServerSettings { tickets, ..it });
+            let settings = acceptor_settings(tls, &*self.keys, previous.as_ref());
+            let settings = settings.map(|it| ServerSettings { tickets, ..it });
             let acceptor = settings.and_then(|settings| match current {
                 Some(current) if *current.settings() == settings => Ok(current),
                 Some(current) => current.reconfigure(settings).map(Arc::new),
                 None => ServerContext::load(settings).map(Arc::new),
             });
             if let Ok(acceptor) = &acceptor {
-                let entry = (listener.clone(), acceptor.clone());
+                let entry = TlsServer {
+                    listener: listener.clone(),
+                    context: acceptor.clone(),
+                };
                 self.loaded.lock().last_loaded.insert(name.clone(), entry);
             }
             acceptors.insert(name.clone(), acceptor);
@@ -132,14 +137,9 @@ impl Certificates {
         acceptors
     }
 
-    /// Whether `acceptor` was loaded for a listener with the same TLS config. This avoids comparing
-    /// the resolved settings, which requires decrypting every private key.
-    fn is_loaded_for(&self, acceptor: &Arc<ServerContext>, listener: &Listener) -> bool {
-        let loaded = self.loaded.lock();
-        let entry = loaded.last_loaded.get(&listener.name);
-        entry.is_some_and(|(loaded_for, loaded_acceptor)| {
-            Arc::ptr_eq(loaded_acceptor, acceptor) && loaded_for.tls == listener.tls
-        })
+    /// The most recently loaded acceptor of a listener.
+    pub(crate) fn last_loaded(&self, name: &ResourceName) -> Option<TlsServer> {
+        self.loaded.lock().last_loaded.get(name).cloned()
     }
 
     /// Sets the active acceptors, whose files are polled from now on.

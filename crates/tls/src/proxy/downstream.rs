@@ -3,6 +3,7 @@
 //! New handshakes use the active config; established connections keep theirs. It does no I/O: the
 //! caller drives each [`Session`].
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ use crate::proxy::managed::ServerCertificate;
 use crate::proxy::session::Session;
 use crate::proxy::sni::{NamedCertificate, SniResolver};
 use crate::proxy::tickets::{SharedTickets, Ticketer};
-use crate::source::{LoadError, PemSource, read};
+use crate::source::{LoadError, PemSource, read, read_shared};
 use crate::verify::ca::{ClientVerifier, ExpectedNames};
 use crate::version::{Version, versions};
 
@@ -68,8 +69,14 @@ impl fmt::Debug for ServerContext {
 /// The raw contents of the files.
 #[derive(PartialEq)]
 pub(crate) struct Contents {
-    pairs: Vec<(Vec<u8>, Vec<u8>)>,
+    pairs: Vec<PairContents>,
     client_ca: Option<Vec<u8>>,
+}
+
+#[derive(PartialEq)]
+struct PairContents {
+    chain: Arc<[u8]>,
+    key: Arc<[u8]>,
 }
 
 /// The config built from the files.
@@ -99,19 +106,14 @@ impl ServerContext {
         Ok(Self(Reloadable::load(settings)?, WarningLimit::default()))
     }
 
-    /// Builds the replacement for this context with new settings. Session tickets stay valid while
-    /// the client requirements and the minimum version are unchanged.
+    /// Builds the replacement for this context with new settings. It loads only the certificates
+    /// that have changed. Session tickets stay valid while the client requirements and the minimum
+    /// version are unchanged.
     ///
     /// # Errors
     /// As for [`ServerContext::load`].
     pub fn reconfigure(&self, settings: ServerSettings) -> Result<Self, LoadError> {
-        if settings.client_auth == self.settings().client_auth
-            && settings.min_version == self.settings().min_version
-        {
-            Ok(Self(self.0.reconfigure(settings)?, WarningLimit::default()))
-        } else {
-            Self::load(settings)
-        }
+        Ok(Self(self.0.reconfigure(settings)?, WarningLimit::default()))
     }
 
     /// The settings that this context was loaded with.
@@ -196,7 +198,12 @@ impl Source for ServerSettings {
 
     fn read(&self) -> Result<Contents, LoadError> {
         let pairs = self.certificates.iter();
-        let pairs = pairs.map(|(certificate, key)| Ok((read(certificate)?, read(key)?)));
+        let pairs = pairs.map(|(chain, key)| {
+            Ok(PairContents {
+                chain: read_shared(chain)?,
+                key: read_shared(key)?,
+            })
+        });
         let client_ca = self.client_auth.as_ref().map(|clients| read(&clients.ca));
         Ok(Contents {
             pairs: pairs.collect::<Result<_, LoadError>>()?,
@@ -209,29 +216,15 @@ impl Source for ServerSettings {
         contents: &Contents,
         before: Option<(&Contents, &Loaded)>,
     ) -> Result<Loaded, LoadError> {
-        let pairs = self.certificates.iter().zip(&contents.pairs);
-        let pairs = pairs.map(|((chain_source, key_source), (chain, key))| {
-            let pem = CertificatePem {
-                chain_source,
-                key_source,
-                chain,
-                key,
-            };
-            NamedCertificate::load(pem, now())
-        });
-        let pairs = pairs.collect::<Result<Vec<_>, LoadError>>()?;
-        for ((file, _), pair) in self.certificates.iter().zip(&pairs) {
-            if !pair.has_alt_names() {
-                tracing::warn!(%file, remedy = REISSUE, "a certificate has no subject alternative names, so no server name selects it and most clients refuse it");
-            }
-        }
+        let pairs = self.load_pairs(contents, before)?;
         let expiries = self.certificates.iter().zip(&pairs);
         let expiries = expiries.map(|((certificate, _), pair)| Expiry {
             file: certificate.location(),
             not_after: pair.not_after,
         });
         let expiries = expiries.collect();
-        let previous = before.and_then(|(_, loaded)| loaded.ticketer.as_ref());
+        let previous = before.filter(|(_, loaded)| loaded.policy.min_version == self.min_version);
+        let previous = previous.and_then(|(_, loaded)| loaded.ticketer.as_ref());
         let ticketer = match self.client_auth {
             // Resumption does not verify the client certificate again, and each ticket yields
             // another, so an expired certificate would be accepted forever.
@@ -279,6 +272,39 @@ impl Source for ServerSettings {
 }
 
 impl ServerSettings {
+    /// Takes each certificate from `before` if its source had the same contents there.
+    fn load_pairs(
+        &self,
+        contents: &Contents,
+        before: Option<(&Contents, &Loaded)>,
+    ) -> Result<Vec<Arc<NamedCertificate>>, LoadError> {
+        let known = before.into_iter().flat_map(|(contents, loaded)| {
+            let locations = loaded.expiries.iter().map(|it| it.file.as_str());
+            locations.zip(contents.pairs.iter().zip(&loaded.resolver.all))
+        });
+        let known: HashMap<_, _> = known.collect();
+        let pairs = self.certificates.iter().zip(&contents.pairs);
+        let pairs = pairs.map(|((chain_source, key_source), pem)| {
+            if let Some(&(known_pem, pair)) = known.get(chain_source.location().as_str())
+                && known_pem == pem
+            {
+                return Ok(Arc::clone(pair));
+            }
+            let pem = CertificatePem {
+                chain_source,
+                key_source,
+                chain: &pem.chain,
+                key: &pem.key,
+            };
+            let pair = NamedCertificate::load(pem, now())?;
+            if !pair.has_alt_names() {
+                tracing::warn!(file = %chain_source, remedy = REISSUE, "a certificate has no subject alternative names, so no server name selects it and most clients refuse it");
+            }
+            Ok(Arc::new(pair))
+        });
+        pairs.collect()
+    }
+
     fn config(
         &self,
         resolver: Arc<SniResolver>,
@@ -322,5 +348,53 @@ impl ClientAuth {
     fn verifier(&self, trusted: &TrustedClients) -> Result<ClientVerifier, LoadError> {
         let (roots, expected) = (Arc::clone(&trusted.roots), ExpectedNames::new(&self.names));
         ClientVerifier::new(&self.ca, roots, expected, self.optional)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pair(name: &str) -> (PemSource, PemSource) {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let parameters = rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap();
+        let chain = parameters.self_signed(&key).unwrap().pem();
+        (
+            PemSource::inline("certificate_chain", name, chain),
+            PemSource::inline("private_key", name, key.serialize_pem()),
+        )
+    }
+
+    fn settings(certificates: &[&(PemSource, PemSource)]) -> ServerSettings {
+        ServerSettings {
+            certificates: certificates.iter().copied().cloned().collect(),
+            require_sni_match: false,
+            client_auth: None,
+            min_version: Version::V12,
+            alpn: Vec::new(),
+            tickets: None,
+        }
+    }
+
+    #[test]
+    fn only_changed_certificates_are_loaded_and_the_old_ones_are_released() {
+        let [kept, replaced, deleted, renewed] = ["a.test", "b.test", "c.test", "b.test"].map(pair);
+        let old = ServerContext::load(settings(&[&deleted, &replaced, &kept])).unwrap();
+        let loaded = Vec::from_iter(old.resolver().all.iter().map(Arc::downgrade));
+        let new = old.reconfigure(ServerSettings {
+            min_version: Version::V13,
+            ..settings(&[&kept, &renewed])
+        });
+        let new = new.unwrap();
+        drop(old);
+        assert!(loaded[0].upgrade().is_none() && loaded[1].upgrade().is_none());
+        assert_eq!(loaded[2].as_ptr(), Arc::as_ptr(&new.resolver().all[0]));
+        assert_eq!(new.names(), ["a.test", "b.test"]);
+
+        // Either half of a pair may change alone.
+        for mixed in [(renewed.0, replaced.1), (replaced.0, renewed.1)] {
+            let error = new.reconfigure(settings(&[&mixed])).unwrap_err();
+            assert!(error.to_string().contains("does not match"), "{error}");
+        }
     }
 }

@@ -65,17 +65,11 @@ impl NamedCertificate {
     }
 }
 
-/// A certificate under one of its names.
-struct Candidate {
-    key: Arc<CertifiedKey>,
-    not_after: u64,
-}
-
 /// The certificates of a listener.
 pub(crate) struct SniResolver {
-    by_name: HashMap<Box<str>, Vec<Candidate>>,
+    by_name: HashMap<Box<str>, Vec<Arc<NamedCertificate>>>,
     /// In config order; the first suitable one is the default.
-    all: Vec<Arc<CertifiedKey>>,
+    pub(super) all: Vec<Arc<NamedCertificate>>,
     require_sni_match: bool,
 }
 
@@ -87,17 +81,13 @@ impl fmt::Debug for SniResolver {
 }
 
 impl SniResolver {
-    pub(crate) fn new(pairs: Vec<NamedCertificate>, require_sni_match: bool) -> Self {
-        let mut by_name: HashMap<Box<str>, Vec<_>> = HashMap::new();
-        let mut all = Vec::with_capacity(pairs.len());
-        for pair in pairs {
-            for name in pair.names {
-                by_name.entry(name).or_default().push(Candidate {
-                    key: Arc::clone(&pair.key),
-                    not_after: pair.not_after,
-                });
+    pub(crate) fn new(all: Vec<Arc<NamedCertificate>>, require_sni_match: bool) -> Self {
+        let mut by_name = HashMap::<_, Vec<_>>::with_capacity(all.len());
+        for pair in &all {
+            for name in &pair.names {
+                let same = by_name.entry(name.clone()).or_default();
+                same.push(Arc::clone(pair));
             }
-            all.push(pair.key);
         }
         Self {
             by_name,
@@ -108,7 +98,9 @@ impl SniResolver {
 
     /// The first certificate of each chain, in DER.
     pub(super) fn leaves(&self) -> impl Iterator<Item = &[u8]> {
-        self.all.iter().filter_map(|it| Some(&**it.cert.first()?))
+        self.all
+            .iter()
+            .filter_map(|it| Some(&**it.key.cert.first()?))
     }
 
     /// Whether a certificate matches `name`, and the first that does has not expired at `now`.
@@ -120,7 +112,7 @@ impl SniResolver {
 
     /// The certificates for `name`, exact matches first. A wildcard matches one label (RFC 6125,
     /// 6.4.3).
-    fn matching(&self, name: &str) -> impl Iterator<Item = &Candidate> {
+    fn matching(&self, name: &str) -> impl Iterator<Item = &Arc<NamedCertificate>> {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
         let wildcard = name.split_once('.').map(|(_, rest)| format!("*.{rest}"));
         let wildcard = wildcard.and_then(|wildcard| self.by_name.get(&*wildcard));
@@ -137,7 +129,7 @@ impl ResolvesServerCert for SniResolver {
         let found = named.into_iter().flatten().map(|it| &it.key).find(fits);
         let default = self.all.iter().filter(|_| !self.require_sni_match);
         found
-            .or_else(|| default.into_iter().find(fits))
+            .or_else(|| default.map(|it| &it.key).find(fits))
             .map(Arc::clone)
     }
 }

@@ -6,9 +6,11 @@
 pub(crate) mod blocks;
 
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use super::interner::{Interned, Interner};
 use super::{ValueError, text_form};
 use blocks::{Block, blocks};
 
@@ -30,20 +32,34 @@ pub(crate) const CERTIFICATES: [&str; 4] = [
     TRUSTED,
 ];
 
+/// The DNS names of each chain, once they have been read.
+static CHAINS: Interner<str, OnceLock<Vec<String>>> = Interner::new();
+
 /// PEM certificates, without any text between the blocks.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct CertificatePem(Arc<str>);
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificatePem(Interned<str, OnceLock<Vec<String>>>);
 
 impl CertificatePem {
     /// The text.
     pub fn text(&self) -> &Arc<str> {
-        &self.0
+        self.0.key()
+    }
+
+    /// The names that `read` finds in the text. They are kept while any config has this chain.
+    pub(crate) fn dns_names(&self, read: impl FnOnce(&str) -> Vec<String>) -> &[String] {
+        self.0.get_or_init(|| read(self.text()))
+    }
+}
+
+impl Hash for CertificatePem {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.text().hash(state);
     }
 }
 
 impl fmt::Display for CertificatePem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(self.text())
     }
 }
 
@@ -67,7 +83,8 @@ impl FromStr for CertificatePem {
                  CERTIFICATE-----";
             return Err(ValueError(text.into()));
         }
-        Ok(Self(kept.into()))
+        let chain = CHAINS.get_or_compile(kept.as_str(), || Ok(OnceLock::new()));
+        chain.map(Self)
     }
 }
 
@@ -260,6 +277,17 @@ mod tests {
 
     const KEY: &str = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----END PRIVATE KEY-----\n";
     const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n";
+
+    #[test]
+    fn the_names_of_a_chain_are_read_once_while_it_is_in_use() {
+        let text = pem::encode(&pem::Pem::new("CERTIFICATE", b"only in this test"));
+        let parse = || text.parse::<CertificatePem>().unwrap();
+        let first = parse();
+        assert_eq!(first.dns_names(|_| vec!["a".to_owned()]), ["a"]);
+        assert_eq!(parse().dns_names(|_| Vec::new()), ["a"]);
+        drop(first);
+        assert!(parse().dns_names(|_| Vec::new()).is_empty());
+    }
 
     #[test]
     fn a_certificate_field_keeps_only_certificates() {

@@ -1,18 +1,41 @@
 //! Translates the TLS config of listeners and clusters into settings for the `tls` crate.
 
-use proxy_config::compiled::{CaSource, CertificateSource, ClusterTls, ListenerTls, TlsVersion};
-use proxy_secrets::PrivateKeys;
-use tls::{ClientAuth, ClientSettings, LoadError, PemSource, ServerSettings, Version};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-/// Resolves a listener's TLS config, decrypting its private keys.
+use proxy_config::compiled::{
+    CaSource, CertificateSource, ClusterTls, Listener, ListenerTls, ResourceName, TlsVersion,
+};
+use proxy_secrets::PrivateKeys;
+use tls::{
+    ClientAuth, ClientSettings, LoadError, PemSource, ServerContext, ServerSettings, Version,
+};
+
+/// A listener with its loaded certificates.
+#[derive(Debug, Clone)]
+pub(crate) struct TlsServer {
+    pub(crate) listener: Arc<Listener>,
+    pub(crate) context: Arc<ServerContext>,
+}
+
+/// Resolves a listener's TLS config. It decrypts the private keys that `previous` does not have.
 pub(crate) fn acceptor_settings(
     tls: &ListenerTls,
     keys: &dyn PrivateKeys,
+    previous: Option<&TlsServer>,
 ) -> Result<ServerSettings, LoadError> {
-    let certificates = tls
-        .certificates
-        .iter()
-        .map(|source| certificate_and_key(source, keys));
+    let opened = previous.into_iter().flat_map(|previous| {
+        let sources = previous.listener.tls.iter().flat_map(|it| &it.certificates);
+        sources.zip(&previous.context.settings().certificates)
+    });
+    let opened = opened.filter_map(|(source, pair)| Some((secret_name(source)?, (source, pair))));
+    let opened: BTreeMap<_, _> = opened.collect();
+    let certificates = tls.certificates.iter().map(|source| {
+        match secret_name(source).and_then(|name| opened.get(name)) {
+            Some(&(known, pair)) if known == source => Ok(pair.clone()),
+            _ => certificate_and_key(source, keys),
+        }
+    });
     Ok(ServerSettings {
         certificates: certificates.collect::<Result<_, _>>()?,
         tickets: None,
@@ -44,6 +67,13 @@ pub(crate) fn connector_settings(
         min_version: version(tls.minimum_version),
         alpn: tls.alpn.to_vec(),
     })
+}
+
+fn secret_name(source: &CertificateSource) -> Option<&ResourceName> {
+    match source {
+        CertificateSource::Secret { name, .. } => Some(name),
+        CertificateSource::Files { .. } => None,
+    }
 }
 
 fn certificate_and_key(

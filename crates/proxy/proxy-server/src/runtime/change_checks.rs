@@ -111,7 +111,7 @@ impl ChangeChecker {
 
     /// Reads certificate files.
     fn plan(&self, before: &CompiledConfig, after: &CompiledConfig) -> Vec<Check> {
-        let mut checks = listeners::checks(before, after, &*self.keys);
+        let mut checks = listeners::checks(before, after, &*self.keys, &self.proxy.certificates);
         checks.extend(files::checks(before, after));
         checks.extend(clusters::checks(before, after));
         checks.extend(clusters::instance_checks(before, after, &self.node));

@@ -58,7 +58,7 @@ pub struct ProxyServer {
     cluster_capacity: ClusterCapacity,
     local_dialer: LocalDialer,
     used_services: UsedServices,
-    certificates: Arc<Certificates>,
+    pub(super) certificates: Arc<Certificates>,
     managed_certificates: ManagedCertificates,
     pub(super) filters: Arc<NodeFilters>,
     pub(super) files: Arc<NodeFiles>,

@@ -650,6 +650,43 @@ async fn a_private_key_is_opened_once_while_the_tls_config_is_unchanged() {
 }
 
 #[tokio::test]
+async fn only_the_key_of_a_changed_secret_is_opened() {
+    let ca = Authority::new();
+    let backend = Backend::with_body("hi").await;
+    let keys = Arc::new(Counting::default());
+    let options = ProxyOptions {
+        private_keys: keys.clone(),
+        ..ProxyOptions::default()
+    };
+    let [own, old, new] = [
+        ("own", "a.example"),
+        ("old", "b.example"),
+        ("new", "b.example"),
+    ]
+    .map(|(file, name)| ca.issue(file, &[name]));
+    let with = |other: &Pair| {
+        let other = with_secret(other, &backend);
+        let (_, secret) = other.rsplit_once("---\n").unwrap();
+        let yaml = with_secret(&own, &backend).replace("[own]", "[own, other]");
+        format!("{yaml}---\n{}", secret.replace("\"own\"", "\"other\""))
+    };
+    let mut proxy = TestProxy::start_with(options, &with(&old)).await;
+    let (edge, opened) = (proxy.address("edge"), || keys.0.load(Ordering::Relaxed));
+    assert_eq!(opened(), 2);
+    proxy.apply(&with(&new)).await;
+    assert_eq!(opened(), 3);
+    for (name, pair) in [("a.example", &own), ("b.example", &new)] {
+        let client = connect(ca.client(None), edge, name).await;
+        assert_eq!(presented_certificate(&client), leaf(pair));
+    }
+    // The key of a removed Secret is not kept for its return.
+    proxy.apply(&with_secret(&own, &backend)).await;
+    assert_eq!(opened(), 3);
+    proxy.apply(&with(&new)).await;
+    assert_eq!(opened(), 4);
+}
+
+#[tokio::test]
 async fn replacing_a_secret_keeps_connections_and_sessions() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;

@@ -9,7 +9,8 @@ use proxy_config::compiled::{
     Cluster, DiscoveryTarget, Endpoint, Files, HealthCheck, Labels, Listener, SpanExport,
 };
 use proxy_filters::Provider;
-use tls::ServerContext;
+
+use crate::certificates::settings::TlsServer;
 
 pub(super) struct Check {
     /// Its message names what is checked.
@@ -48,13 +49,6 @@ pub(super) struct Handshake {
     pub(super) server: TlsServer,
     /// The chain must be as complete as this one's.
     pub(super) earlier: Option<TlsServer>,
-}
-
-/// A listener with its certificates loaded.
-#[derive(Clone)]
-pub(super) struct TlsServer {
-    pub(super) listener: Arc<Listener>,
-    pub(super) context: Arc<ServerContext>,
 }
 
 /// One of the chosen endpoints accepts a connection.

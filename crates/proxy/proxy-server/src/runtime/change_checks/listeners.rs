@@ -12,16 +12,18 @@ use proxy_config::compiled::{CompiledConfig, Listener, Protocol};
 use proxy_secrets::PrivateKeys;
 use tls::{LoadError, ServedChain, ServerContext};
 
-use super::check::{Check, Expected, Failure, Handshake, Test, TlsServer};
+use super::check::{Check, Expected, Failure, Handshake, Test};
 use super::uses::{ANY_LABEL, example_host, predecessor};
+use crate::certificates::Certificates;
 use crate::certificates::managed::ManagedCertificates;
-use crate::certificates::settings::acceptor_settings;
+use crate::certificates::settings::{TlsServer, acceptor_settings};
 
 /// Reads certificate files.
 pub(super) fn checks(
     before: &CompiledConfig,
     after: &CompiledConfig,
     keys: &dyn PrivateKeys,
+    certificates: &Certificates,
 ) -> Vec<Check> {
     let mut checks = Vec::new();
     for new in after.listeners.values() {
@@ -45,7 +47,7 @@ pub(super) fn checks(
             let reason = "only its clients can show that they meet its new requirements";
             add(Test::Impossible(reason.to_owned()), Expected::Nothing);
         }
-        match name_checks(old, new, keys) {
+        match name_checks(old, new, keys, certificates.last_loaded(&new.name).as_ref()) {
             Ok(names) => checks.extend(names),
             Err(error) => add(Test::Impossible(error.to_string()), Expected::Nothing),
         }
@@ -71,6 +73,7 @@ fn name_checks(
     old: Option<&Arc<Listener>>,
     new: &Arc<Listener>,
     keys: &dyn PrivateKeys,
+    active: Option<&TlsServer>,
 ) -> Result<Vec<Check>, LoadError> {
     let old = old.filter(|it| it.tls.is_some());
     // With passthrough, the certificates are the upstreams'.
@@ -87,9 +90,9 @@ fn name_checks(
     if is_same_tls && names.is_empty() {
         return Ok(Vec::new());
     }
-    let server = load(new, keys)?;
+    let server = load(new, keys, active)?;
     // Its files may be gone, and then nothing shows that a name had a certificate.
-    let earlier = old.and_then(|old| load(old, keys).ok()?);
+    let earlier = old.and_then(|old| load(old, keys, active).ok()?);
     if !is_same_tls {
         // These are the only known names of a TCP listener, or of a host for `*`.
         let certified = earlier
@@ -161,11 +164,20 @@ fn is_managed(listener: &Listener, name: &str) -> bool {
         .is_some_and(|it| listener.needs_certificate(&it.id, name))
 }
 
-fn load(listener: &Arc<Listener>, keys: &dyn PrivateKeys) -> Result<Option<TlsServer>, LoadError> {
+/// Loads only the certificates that `active` does not have.
+fn load(
+    listener: &Arc<Listener>,
+    keys: &dyn PrivateKeys,
+    active: Option<&TlsServer>,
+) -> Result<Option<TlsServer>, LoadError> {
     let Some(tls) = &listener.tls else {
         return Ok(None);
     };
-    let context = Arc::new(ServerContext::load(acceptor_settings(tls, keys)?)?);
+    let settings = acceptor_settings(tls, keys, active)?;
+    let context = Arc::new(match active {
+        Some(active) => active.context.reconfigure(settings)?,
+        None => ServerContext::load(settings)?,
+    });
     Ok(Some(TlsServer {
         listener: Arc::clone(listener),
         context,

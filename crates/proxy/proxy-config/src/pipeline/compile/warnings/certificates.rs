@@ -102,7 +102,7 @@ pub(super) fn lost_names(
                     .all(|(host, domain)| lacking(after, &listeners, host, domain).is_empty())
         };
         for name in old.into_iter().flat_map(|old| old.names) {
-            if !listener.may_cover(&certified_domain(&name)) && (!is_http || is_unreported(&name)) {
+            if !listener.may_cover(&certified_domain(name)) && (!is_http || is_unreported(name)) {
                 let text = format!(
                     "no certificate covers `{name}` any more{}; keep one while clients use this \
                      name",
@@ -156,7 +156,7 @@ struct TlsListener<'a> {
     dns: Option<&'a AcmeDnsSpec>,
     secrets: Vec<ResourceId>,
     /// The names in the certificates of `secrets`.
-    names: BTreeSet<String>,
+    names: BTreeSet<&'a str>,
 }
 
 impl<'a> TlsListener<'a> {
@@ -181,13 +181,13 @@ impl<'a> TlsListener<'a> {
                 Spec::Secret(spec) => spec.certificate_chain.as_ref(),
                 _ => None,
             });
-        let names = chains.flat_map(|chain| dns_names(chain.text())).collect();
+        let names = chains.flat_map(|chain| chain.dns_names(dns_names));
         Some(Self {
             resource,
             tls,
             dns: dns_settings(set, tls),
+            names: names.map(String::as_str).collect(),
             secrets,
-            names,
         })
     }
 
@@ -203,10 +203,13 @@ impl<'a> TlsListener<'a> {
             Domain::Exact(name) => {
                 let wildcard = name.split_once('.').map(|(_, rest)| format!("*.{rest}"));
                 self.names.contains(&**name)
-                    || wildcard.is_some_and(|it| self.names.contains(&it))
+                    || wildcard.is_some_and(|it| self.names.contains(it.as_str()))
                     || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
             }
-            Domain::Suffix(_) => self.names.iter().any(|name| domain.matches(name)),
+            Domain::Suffix(suffix) => {
+                self.names.contains(format!("*{suffix}").as_str())
+                    || self.names.iter().any(|name| domain.matches(name))
+            }
             Domain::Prefix(_) | Domain::Any => true,
         }
     }
@@ -217,7 +220,7 @@ impl<'a> TlsListener<'a> {
             return String::new();
         };
         let listed = self.names.iter().take(NAMES_LISTED_MAX);
-        let listed = Vec::from_iter(listed.map(String::as_str)).join(", ");
+        let listed = Vec::from_iter(listed.copied()).join(", ");
         match self.names.len() {
             0 => format!(" ({secret} has no DNS name)"),
             1..=NAMES_LISTED_MAX => format!(" ({secret} is for {listed})"),
