@@ -9,12 +9,15 @@
 //! - [`keys`], [`watch`]: the files that are private keys; whether a file was written.
 //! - [`pool`]: the threads.
 //! - [`open_file`], [`digest`]: reading one version of a file; its entity tag.
+//! - [`contents`]: the files that the node holds in memory.
 //! - [`node`]: runs the above for a request.
-//! - [`cache`]: a worker's most recent small files.
+//! - [`revalidation`], [`table`], [`cache`]: a worker's lookups, and what keeps them valid.
+//! - [`worker`]: chooses between the cache and a file thread.
 //! - [`status`]: the roots that the node cannot serve.
 
 pub(crate) mod aliases;
-pub(crate) mod cache;
+mod cache;
+mod contents;
 mod digest;
 pub(crate) mod error;
 mod keys;
@@ -22,6 +25,9 @@ pub(crate) mod name;
 pub(crate) mod node;
 pub(crate) mod open_file;
 mod pool;
+mod revalidation;
 pub(crate) mod roots;
 pub(crate) mod status;
+mod table;
 mod watch;
+pub(crate) mod worker;

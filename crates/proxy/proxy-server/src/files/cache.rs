@@ -1,174 +1,161 @@
-//! A worker's most recent small files, so that a busy one costs no system call and no thread switch.
+//! A worker's lookups, so that a busy path costs no system call and no thread switch.
+//!
+//! The cache holds no descriptors. Its contents count against the node's limit in `contents`.
 
-use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::hash::{BuildHasher as _, RandomState};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use http::HeaderValue;
-use proxy_config::compiled::{Files, Maintenance};
-use tokio::time::{Instant, timeout};
+use proxy_config::compiled::{Files, Via};
 
+use super::contents::NotHeld;
 use super::error::FileError;
-use super::name::FileName;
-use super::node::{Content, FileRequest, NodeFiles, Representation};
+use super::node::{FileRequest, NodeFiles, Representation};
+use super::revalidation::{Revalidator, Validity};
+use super::table::Table;
 
-/// The whole cache is emptied this often, so a change on disk shows within this time.
-const VALIDITY: Duration = Duration::from_millis(100);
-/// Further files are not cached.
-const BYTES_MAX: usize = 8 << 20;
-/// What an entry takes besides its name and content.
-const ENTRY_BYTES: usize = 512;
-/// A worker logs at most one error in this time.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most lookups that found the path's own file.
+const FOUND_MAX: usize = 32_768;
+/// The most that found a fallback or nothing. A client can invent any number of these, so they
+/// have a limit of their own.
+const MISSES_MAX: usize = 4096;
+/// A longer name is not cached.
+const NAME_BYTES_MAX: usize = 512;
+/// At this many requests that were seen once, all of them are forgotten.
+const SEEN_MAX: usize = 65_536;
+/// How often unused entries are dropped.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
-#[derive(Debug)]
-pub(crate) struct WorkerFiles {
-    node: Arc<NodeFiles>,
-    cache: RefCell<Cache>,
-    next_warning: Cell<Option<Instant>>,
+pub(crate) type Lookup = Result<Rc<Representation>, FileError>;
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) struct Key {
+    /// The address of the route's settings. The entry's revalidator keeps it from being reused.
+    route: usize,
+    pub(super) request: FileRequest,
 }
 
-#[derive(Debug, Default)]
-struct Cache {
-    expires: Option<Instant>,
-    /// By the address of the route's settings, and the request.
-    entries: HashMap<(usize, FileRequest), Entry>,
-    bytes: usize,
-    /// The maintenance pages that do not exist, by the address of their settings.
-    absent: HashMap<usize, Arc<Files>>,
+impl Key {
+    pub(super) fn new(files: &Arc<Files>, request: FileRequest) -> Self {
+        let route = Arc::as_ptr(files).addr();
+        Self { route, request }
+    }
+}
+
+/// What the cache knows about a request.
+#[derive(Debug)]
+pub(super) enum Cached {
+    Valid(Lookup),
+    /// It has been seen before, so its lookup is worth keeping.
+    Wanted,
+    Unwanted,
+}
+
+#[derive(Debug)]
+pub(super) struct Cache {
+    node: Arc<NodeFiles>,
+    found: Table<Key, Entry>,
+    misses: Table<Key, Entry>,
+    /// By route.
+    revalidators: HashMap<usize, Rc<Revalidator>>,
+    /// The hashes of recent requests without an entry. A scan or a random path gets no further.
+    seen: HashSet<u32>,
+    hasher: RandomState,
+    next_sweep: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct Entry {
-    file: Rc<Representation>,
-    /// Keeps the address in the key from being reused.
-    _settings: Arc<Files>,
+    lookup: Lookup,
+    validity: Arc<Validity>,
+    revalidator: Rc<Revalidator>,
 }
 
-impl WorkerFiles {
-    pub(crate) fn new(node: Arc<NodeFiles>) -> Self {
+impl Cache {
+    pub(super) fn new(node: Arc<NodeFiles>) -> Self {
         Self {
             node,
-            cache: RefCell::default(),
-            next_warning: Cell::new(None),
+            found: Table::new(FOUND_MAX),
+            misses: Table::new(MISSES_MAX),
+            revalidators: HashMap::new(),
+            seen: HashSet::new(),
+            hasher: RandomState::new(),
+            next_sweep: None,
         }
     }
 
-    pub(crate) async fn open(
-        &self,
-        files: &Arc<Files>,
-        request: FileRequest,
-        now: Instant,
-    ) -> Result<Rc<Representation>, FileError> {
-        let key = (Arc::as_ptr(files).addr(), request);
-        let expires = {
-            let mut cache = self.cache.borrow_mut();
-            if cache.expires <= Some(now) {
-                cache.entries.clear();
-                cache.absent.clear();
-                (cache.expires, cache.bytes) = (Some(now + VALIDITY), 0);
-            }
-            if let Some(entry) = cache.entries.get(&key) {
-                return Ok(entry.file.clone());
-            }
-            cache.expires
-        };
-        let opened = Box::pin(self.node.open(files.clone(), key.1.clone())).await;
-        let file = Rc::new(opened.inspect_err(|error| self.warn(files, *error, now))?);
-        let mut cache = self.cache.borrow_mut();
-        if let Content::Read(content) = &file.content
-            && file.is_settled
-            && cache.expires == expires
-            && cache.bytes < BYTES_MAX
-            && !cache.entries.contains_key(&key)
-        {
-            cache.bytes += ENTRY_BYTES + key.1.name.path().map_or(0, <[u8]>::len) + content.len();
-            cache.entries.insert(
-                key,
-                Entry {
-                    file: file.clone(),
-                    _settings: files.clone(),
-                },
-            );
+    pub(super) fn get(&mut self, key: &Key, now: Instant) -> Cached {
+        if let Some(entry) = self.found.get(key).or_else(|| self.misses.get(key)) {
+            let is_valid = entry.validity.covers(now);
+            entry.revalidator.note_use(&entry.validity, is_valid, now);
+            return match is_valid {
+                true => Cached::Valid(entry.lookup.clone()),
+                false => Cached::Wanted,
+            };
         }
-        Ok(file)
-    }
-
-    /// The content and the type of the `fallback` of `files`. A failure is logged.
-    pub(crate) async fn read_error_page(&self, files: &Arc<Files>) -> Option<(Bytes, HeaderValue)> {
-        let now = Instant::now();
-        let error = match timeout(PAGE_TIMEOUT, self.read_fallback(files, now)).await {
-            Ok(Ok(Some(page))) => return Some(page),
-            Ok(Ok(None)) => "the file is larger than 1 MiB".to_owned(),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => FileError::Timeout.to_string(),
-        };
-        if self.next_warning.get() <= Some(now) {
-            self.next_warning.set(Some(now + WARNING_INTERVAL));
-            let path = files.fallback();
-            tracing::warn!(root = %files.root, path, %error, "failed to read an error page");
+        if self.seen.len() >= SEEN_MAX {
+            self.seen.clear();
         }
-        None
-    }
-
-    /// The `fallback` of `files` as a maintenance page. It is empty if the file exists but cannot
-    /// be sent. As in nginx, a file that cannot be looked up counts as absent.
-    pub(crate) async fn read_maintenance_page(
-        &self,
-        files: &Arc<Files>,
-        now: Instant,
-    ) -> Option<(Bytes, HeaderValue)> {
-        let key = Arc::as_ptr(files).addr();
-        let is_known = |cache: &Cache| cache.expires > Some(now) && cache.absent.contains_key(&key);
-        if is_known(&self.cache.borrow()) {
-            return None;
-        }
-        match timeout(PAGE_TIMEOUT, self.read_fallback(files, now)).await {
-            Ok(Ok(Some(page))) => Some(page),
-            Ok(Ok(None) | Err(FileError::Changed)) => {
-                Some((Bytes::new(), HeaderValue::from_static("text/plain")))
-            }
-            _ => {
-                self.cache.borrow_mut().absent.insert(key, files.clone());
-                None
-            }
+        let is_long = key.request.name.path().map_or(0, <[u8]>::len) > NAME_BYTES_MAX;
+        match is_long || self.seen.insert(self.hasher.hash_one(key) as u32) {
+            true => Cached::Unwanted,
+            false => Cached::Wanted,
         }
     }
 
-    /// `None` if it is too large.
-    async fn read_fallback(
-        &self,
-        files: &Arc<Files>,
-        now: Instant,
-    ) -> Result<Option<(Bytes, HeaderValue)>, FileError> {
-        let request = FileRequest {
-            name: FileName::NONE,
-            encodings: Default::default(),
-        };
-        let file = self.open(files, request, now).await?;
-        let content = match &file.content {
-            Content::Read(content) => content.clone(),
-            Content::Open(_) if file.size > Maintenance::PAGE_BYTES_MAX => return Ok(None),
-            Content::Open(open) => {
-                let mut content = Vec::with_capacity(file.size as usize);
-                while (content.len() as u64) < file.size {
-                    let chunk = open.read(content.len() as u64..file.size).await?;
-                    content.extend_from_slice(&chunk);
+    /// Replaces the entry of `key` with a lookup that began after `began`.
+    pub(super) fn insert(&mut self, files: &Arc<Files>, key: Key, lookup: Lookup, began: Instant) {
+        let found = match lookup.as_ref().map(|file| file.source) {
+            Ok(Ok(source)) => Ok(source),
+            Ok(Err(reason)) => {
+                if reason == NotHeld::Full {
+                    self.found.relieve(began);
                 }
-                content.into()
+                return self.remove(&key);
             }
+            Err(error) => Err(*error),
         };
-        Ok(Some((content, file.content_type.clone())))
+        let is_own = found.is_ok_and(|it| files.candidates[it.candidate].via != Via::Fallback);
+        // No client can multiply the lookups without a path, such as that of a maintenance page.
+        let (table, other) = match is_own || key.request.name.path().is_none() {
+            true => (&mut self.found, &mut self.misses),
+            false => (&mut self.misses, &mut self.found),
+        };
+        other.remove(&key);
+        let new = || Rc::new(Revalidator::new(self.node.clone(), files.clone(), began));
+        let entry = Entry {
+            lookup,
+            validity: Validity::new(key.request.clone(), found, began),
+            revalidator: self
+                .revalidators
+                .entry(key.route)
+                .or_insert_with(new)
+                .clone(),
+        };
+        // A replacement stays in the batches. A new entry joins them with its first use.
+        if let Some(entry) = table.insert(key, entry, began) {
+            entry.revalidator.note_use(&entry.validity, false, began);
+        }
     }
 
-    fn warn(&self, files: &Files, error: FileError, now: Instant) {
-        if error.status().is_server_error() && self.next_warning.get() <= Some(now) {
-            self.next_warning.set(Some(now + WARNING_INTERVAL));
-            tracing::warn!(root = %files.root, %error, "failed to serve files");
+    fn remove(&mut self, key: &Key) {
+        self.found.remove(key);
+        self.misses.remove(key);
+    }
+
+    /// Frees what is no longer requested, without touching the disk.
+    pub(super) fn sweep(&mut self, now: Instant) {
+        if self.next_sweep <= Some(now) {
+            self.next_sweep = Some(now + SWEEP_INTERVAL);
+            self.found.age();
+            self.misses.age();
+            self.revalidators.retain(|_, it| Rc::strong_count(it) > 1);
+            self.seen = HashSet::new();
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -54,6 +54,14 @@ impl FileError {
         }
     }
 
+    /// Whether the next attempt may succeed although nothing on the disk has changed.
+    pub(super) fn is_transient(self) -> bool {
+        matches!(
+            self,
+            Self::Changed | Self::Overload | Self::Timeout | Self::Io(_)
+        )
+    }
+
     /// Whether a route with `to` forwards the request instead.
     pub(crate) fn falls_back(self) -> bool {
         matches!(self, Self::NotFound | Self::Method | Self::RootMissing)

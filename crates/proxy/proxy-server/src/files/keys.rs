@@ -4,7 +4,7 @@
 //! The keys that the node's flags name are outside every `--files-root`, or the node does not start.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
@@ -66,10 +66,16 @@ impl KeyFiles {
         Self(paths.collect())
     }
 
-    /// Blocks. The paths are resolved on each use, because a renewal replaces their files.
-    pub(super) fn contains(&self, file: &File, metadata: &Metadata) -> io::Result<bool> {
-        let mut keys = self.0.iter().flat_map(|it| fs::metadata(&**it));
-        if !keys.any(|it| (it.dev(), it.ino()) == (metadata.dev(), metadata.ino())) {
+    /// The device and the inode of each. Blocks. The paths are resolved on each use, because a
+    /// renewal replaces their files.
+    pub(super) fn inodes(&self) -> impl Iterator<Item = (u64, u64)> {
+        let keys = self.0.iter().flat_map(|it| fs::metadata(&**it));
+        keys.map(|it| (it.dev(), it.ino()))
+    }
+
+    /// Whether `file`, which has this `inode`, is one of the keys. Blocks.
+    pub(super) fn contains(&self, file: &File, inode: (u64, u64)) -> io::Result<bool> {
+        if !self.inodes().any(|it| it == inode) {
             return Ok(false);
         }
         // Otherwise one namespace could hide another's page by naming it as a key.

@@ -1,6 +1,8 @@
 //! What a node's workers share to serve files, and the lookup of a request's file.
 
-use std::collections::HashMap;
+use std::cell::OnceCell;
+use std::collections::{HashMap, HashSet};
+use std::fs::File;
 use std::io::Read as _;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,6 +17,7 @@ use smallvec::SmallVec;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::contents::{Contents, NotHeld};
 use super::digest::Digests;
 use super::error::FileError;
 use super::keys::{KeyFiles, holds_credential};
@@ -40,6 +43,20 @@ pub(crate) struct FileRequest {
     pub(crate) encodings: SmallVec<Encoding, 3>,
 }
 
+impl FileRequest {
+    /// The best variant of the file `name` that `find` finds.
+    fn variant<T>(
+        &self,
+        name: &[u8],
+        find: impl Fn(&[u8]) -> Result<T, FileError>,
+    ) -> Option<(Encoding, T)> {
+        self.encodings.iter().find_map(|encoding| {
+            let name = [name, variant_suffix(*encoding).as_bytes()].concat();
+            Some((*encoding, find(&name).ok()?))
+        })
+    }
+}
+
 /// A file, or its precompressed variant (RFC 9110, 3.2).
 #[derive(Debug)]
 pub(crate) struct Representation {
@@ -53,7 +70,54 @@ pub(crate) struct Representation {
     /// `modified`, formatted.
     pub(crate) last_modified: Option<HeaderValue>,
     pub(crate) content: Content,
-    pub(super) is_settled: bool,
+    /// What it was made of, if it may be cached.
+    pub(super) source: Result<Source, NotHeld>,
+}
+
+/// The files that a lookup found. While a lookup finds the same, it has the same result: a change
+/// of a file's content or permissions changes its version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Source {
+    pub(super) candidate: usize,
+    original: Version,
+    variant: Option<(Encoding, Version)>,
+}
+
+impl Source {
+    fn sent(&self) -> Version {
+        self.variant.map_or(self.original, |(_, version)| version)
+    }
+}
+
+/// Repeats many lookups of one route, without opening their files. All of it blocks.
+pub(super) struct Survey<'a> {
+    files: &'a Files,
+    root: Result<Root, FileError>,
+    keys: Arc<KeyFiles>,
+    key_inodes: OnceCell<HashSet<(u64, u64)>>,
+}
+
+impl Survey<'_> {
+    /// Whether a lookup that has `found` this would certainly have the same result again.
+    pub(super) fn confirms(
+        &self,
+        request: &FileRequest,
+        found: &Result<Source, FileError>,
+    ) -> bool {
+        let keys = || self.key_inodes.get_or_init(|| self.keys.inodes().collect());
+        self.source(request) == *found && !found.is_ok_and(|it| keys().contains(&it.sent().inode()))
+    }
+
+    fn source(&self, request: &FileRequest) -> Result<Source, FileError> {
+        let root = self.root.as_ref().map_err(|error| *error)?;
+        let found = root.find_with(self.files, &request.name, Root::status)?;
+        let variant = request.variant(&found.name, |name| root.status(name));
+        Ok(Source {
+            candidate: found.candidate,
+            original: Version::of_status(&found.file),
+            variant: variant.map(|(encoding, status)| (encoding, Version::of_status(&status))),
+        })
+    }
 }
 
 /// How a name would be served.
@@ -77,6 +141,7 @@ pub(crate) struct NodeFiles {
     /// By root.
     queues: Mutex<HashMap<Arc<str>, Queue>>,
     digests: Arc<Digests>,
+    contents: Contents,
     descriptors: Arc<Semaphore>,
 }
 
@@ -95,6 +160,7 @@ impl NodeFiles {
             keys: Mutex::default(),
             queues: Mutex::default(),
             digests: Digests::new(),
+            contents: Contents::new(),
             descriptors: Arc::new(Semaphore::new(connections.min(OPEN_FILES_MAX))),
         })
     }
@@ -104,18 +170,31 @@ impl NodeFiles {
         *self.keys.lock() = Arc::new(KeyFiles::new(config));
     }
 
+    /// `keeps` is whether the caller wants to cache the file.
     pub(super) async fn open(
         self: &Arc<Self>,
         files: Arc<Files>,
         request: FileRequest,
+        keeps: bool,
     ) -> Result<Representation, FileError> {
         let this = self.clone();
         let settings = files.clone();
-        let load = move |root: Root| match this.load(&root, &files, &request) {
-            Err(FileError::Changed) => this.load(&root, &files, &request),
+        let load = move |root: Root| match this.load(&root, &files, &request, keeps) {
+            Err(FileError::Changed) => this.load(&root, &files, &request, keeps),
             result => result,
         };
         self.with_root(&settings, OPEN_TIMEOUT, load).await
+    }
+
+    /// Blocks.
+    pub(super) fn survey<'a>(&self, files: &'a Files) -> Survey<'a> {
+        let keys = self.keys.lock().clone();
+        Survey {
+            files,
+            root: self.allowed.open(&files.root, &files.scope),
+            keys,
+            key_inodes: OnceCell::new(),
+        }
     }
 
     /// Looks up `name` without reading any content.
@@ -199,7 +278,7 @@ impl NodeFiles {
             .map_err(|_| FileError::Timeout)?
     }
 
-    fn queue(&self, root: &Arc<str>) -> Queue {
+    pub(super) fn queue(&self, root: &Arc<str>) -> Queue {
         let mut queues = self.queues.lock();
         if !queues.contains_key(root) {
             queues.retain(|_, queue| queue.is_in_use());
@@ -212,51 +291,72 @@ impl NodeFiles {
         root: &Root,
         files: &Files,
         request: &FileRequest,
+        keeps: bool,
     ) -> Result<Representation, FileError> {
         let Found {
             file,
             name,
             candidate,
         } = root.find(files, &request.name)?;
-        let original = file.open()?;
-        if holds_credential(&original)? {
+        let mut file = file.open()?;
+        let mut source = Source {
+            candidate,
+            original: Version::new(&file.metadata()?),
+            variant: None,
+        };
+        if holds_credential(&file)? {
             return Err(FileError::NotFound);
         }
-        let variant = request.encodings.iter().find_map(|encoding| {
-            let name = [&name, variant_suffix(*encoding).as_bytes()].concat();
-            Some((root.file(&name).ok()?.open().ok()?, Some(*encoding)))
-        });
-        let (file, encoding) = variant.unwrap_or((original, None));
-        let (metadata, keys) = (file.metadata()?, self.keys.lock().clone());
-        if keys.contains(&file, &metadata)? {
+        if let Some((encoding, variant)) = request.variant(&name, |name| root.file(name)?.open()) {
+            source.variant = Some((encoding, Version::new(&variant.metadata()?)));
+            file = variant;
+        }
+        let (version, keys) = (source.sent(), self.keys.lock().clone());
+        if keys.contains(&file, version.inode())? {
             return Err(FileError::NotFound);
         }
-        let version = Version::new(&metadata);
-        let (etag, content) = if version.size <= CHUNK_BYTES {
+        let held = match keeps {
+            true => self.contents.get_or_read(&file, version),
+            false => self.contents.get(version),
+        };
+        let (etag, content) = match held.clone() {
+            Ok(content) => (self.digests.tag(&file, version), Content::Read(content)),
+            Err(_) => self.read_or_keep_open(file, version, files)?,
+        };
+        let is_stable = source.original.is_settled && etag.is_some();
+        let modified = version.modified();
+        Ok(Representation {
+            candidate,
+            size: version.size,
+            content_type: content_type(files, &name),
+            encoding: source.variant.map(|(encoding, _)| encoding),
+            etag,
+            modified,
+            last_modified: modified.and_then(|it| httpdate::fmt_http_date(it).try_into().ok()),
+            content,
+            source: held.and_then(|_| is_stable.then_some(source).ok_or(NotHeld::Unsuitable)),
+        })
+    }
+
+    /// The tag and the content of a file that the node does not hold.
+    fn read_or_keep_open(
+        &self,
+        file: File,
+        version: Version,
+        files: &Files,
+    ) -> Result<(Option<HeaderValue>, Content), FileError> {
+        if version.size <= CHUNK_BYTES {
             let content = read_chunk(&file, &(0..version.size))?;
             let etag = match version.is_current(&file)? {
                 true => self.digests.tag(&file, version),
                 false if read_chunk(&file, &(0..version.size))? == content => None,
                 false => return Err(FileError::Changed),
             };
-            (etag, Content::Read(content))
-        } else {
-            let permit = self.descriptors.clone().try_acquire_owned();
-            let permit = permit.map_err(|_| FileError::Overload)?;
-            let file = OpenFile::new(file, permit, version, self.queue(&files.root))?;
-            (self.digests.tag_if_quick(&file), Content::Open(file))
-        };
-        let modified = version.modified();
-        Ok(Representation {
-            candidate,
-            size: version.size,
-            content_type: content_type(files, &name),
-            encoding,
-            etag,
-            modified,
-            last_modified: modified.and_then(|it| httpdate::fmt_http_date(it).try_into().ok()),
-            content,
-            is_settled: version.is_settled,
-        })
+            return Ok((etag, Content::Read(content)));
+        }
+        let permit = self.descriptors.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| FileError::Overload)?;
+        let file = OpenFile::new(file, permit, version, self.queue(&files.root))?;
+        Ok((self.digests.tag_if_quick(&file), Content::Open(file)))
     }
 }

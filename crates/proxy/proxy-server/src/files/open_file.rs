@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{Statx, makedev};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -18,7 +19,7 @@ use super::error::FileError;
 use super::pool::{self, Queue};
 use super::watch::Watch;
 
-/// The most that a response holds in memory.
+/// The most that a response holds in memory, unless it shares a cached content.
 pub(crate) const CHUNK_BYTES: u64 = 64 * 1024;
 /// The most that one job sends, so that others get its thread.
 const SEND_BYTES_MAX: u64 = 16 << 20;
@@ -47,15 +48,30 @@ pub(super) struct Version {
 
 impl Version {
     pub(super) fn new(metadata: &Metadata) -> Self {
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         Self {
             device: metadata.dev(),
             inode: metadata.ino(),
             size: metadata.len(),
             mtime: (metadata.mtime(), metadata.mtime_nsec()),
             ctime: (metadata.ctime(), metadata.ctime_nsec()),
-            is_settled: now.abs_diff(metadata.ctime().unsigned_abs()) > TIMESTAMP_RESOLUTION_SECS,
+            is_settled: is_settled(metadata.ctime()),
         }
+    }
+
+    pub(super) fn of_status(status: &Statx) -> Self {
+        Self {
+            device: makedev(status.stx_dev_major, status.stx_dev_minor),
+            inode: status.stx_ino,
+            size: status.stx_size,
+            mtime: (status.stx_mtime.tv_sec, status.stx_mtime.tv_nsec.into()),
+            ctime: (status.stx_ctime.tv_sec, status.stx_ctime.tv_nsec.into()),
+            is_settled: is_settled(status.stx_ctime.tv_sec),
+        }
+    }
+
+    /// With its device.
+    pub(super) fn inode(&self) -> (u64, u64) {
+        (self.device, self.inode)
     }
 
     /// `None` in the future, and for the 0 or 1 that reproducible builds give every version.
@@ -74,6 +90,11 @@ impl Version {
         let last = self.size - END_BYTES..self.size;
         Ok([read_chunk(file, &(0..END_BYTES))?, read_chunk(file, &last)?])
     }
+}
+
+fn is_settled(ctime: i64) -> bool {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    now.abs_diff(ctime.unsigned_abs()) > TIMESTAMP_RESOLUTION_SECS
 }
 
 /// Reads the first chunk of `range`. Blocks.

@@ -5,13 +5,15 @@
 //! So a link that changes in between gains nothing. Unlike `RESOLVE_BENEATH`, this follows absolute
 //! links that stay inside, and works where systemd or an old kernel denies `openat2`.
 
-use std::ffi::OsStr;
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use proxy_config::compiled::{FileScope, Files, PathChange, Via};
-use rustix::fs::{CWD, FileType, Mode, OFlags, fstat, openat};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Statx, StatxFlags, fstat, openat, statx};
 use rustix::io::Errno;
 
 use super::error::FileError;
@@ -24,12 +26,16 @@ pub(super) struct AllowedRoots {
     pub(super) data_dir: Option<PathBuf>,
 }
 
-/// A route's root, which the node allows.
+/// A route's root, which the node allows. It examines each directory once, so it serves one job.
 pub(super) struct Root {
     directory: Located,
     /// Where else a link may end: the directories that the node allows the namespace.
     shared: Vec<PathBuf>,
     data_dir: Option<PathBuf>,
+    /// The results of [`belongs_to_node`].
+    node_directories: RefCell<HashMap<OsString, bool>>,
+    /// The results of [`Root::serves_all_in`].
+    served_directories: RefCell<HashMap<Vec<u8>, bool>>,
 }
 
 /// A file that has not been opened.
@@ -40,8 +46,8 @@ pub(super) struct Located {
 }
 
 /// The file for a request.
-pub(super) struct Found {
-    pub(super) file: Located,
+pub(super) struct Found<T> {
+    pub(super) file: T,
     pub(super) name: Vec<u8>,
     /// Its position in [`Files::candidates`].
     pub(super) candidate: usize,
@@ -85,6 +91,8 @@ impl AllowedRoots {
             directory,
             shared,
             data_dir,
+            node_directories: RefCell::default(),
+            served_directories: RefCell::default(),
         };
         (is_allowed && root.contains(&root.directory))
             .then_some(root)
@@ -99,7 +107,17 @@ fn is_below(path: &Path, directories: &[PathBuf]) -> bool {
 
 impl Root {
     /// The first candidate for `name` that exists.
-    pub(super) fn find(&self, files: &Files, name: &FileName) -> Result<Found, FileError> {
+    pub(super) fn find(&self, files: &Files, name: &FileName) -> Result<Found<Located>, FileError> {
+        self.find_with(files, name, Self::file)
+    }
+
+    /// The same, where `file` is [`Root::file`] or [`Root::status`].
+    pub(super) fn find_with<T>(
+        &self,
+        files: &Files,
+        name: &FileName,
+        file: impl Fn(&Self, &[u8]) -> Result<T, FileError>,
+    ) -> Result<Found<T>, FileError> {
         for (candidate, tried) in files.candidates.iter().enumerate() {
             let Some(name) = tried.name(name.path()) else {
                 continue;
@@ -108,7 +126,7 @@ impl Root {
                 Via::Directory => self
                     .locate(&name, FileType::Directory)
                     .and(Err(FileError::Directory)),
-                _ => self.file(&name),
+                _ => file(self, &name),
             };
             match found {
                 Err(FileError::NotFound) => {}
@@ -129,11 +147,47 @@ impl Root {
         self.locate(name, FileType::RegularFile)
     }
 
+    /// The status of what [`Root::file`] finds. It takes one system call for each further file of
+    /// a directory, but a rename can come between its steps. So it may only confirm a file that
+    /// was found before, and never leads to one being opened.
+    pub(super) fn status(&self, name: &[u8]) -> Result<Statx, FileError> {
+        // Like an `open`, this bypasses the attribute cache of a network file system.
+        let flags = AtFlags::STATX_FORCE_SYNC | AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT;
+        let (root, fields) = (&self.directory.handle, StatxFlags::BASIC_STATS);
+        let status = statx(root, relative(name), flags, fields)?;
+        let parent = &name[..memchr::memrchr(b'/', name).unwrap_or(0)];
+        match FileType::from_raw_mode(status.stx_mode.into()) {
+            FileType::RegularFile if self.serves_all_in(parent) => Ok(status),
+            FileType::RegularFile | FileType::Symlink => {
+                let file = self.file(name)?;
+                Ok(statx(
+                    &file.handle,
+                    c"",
+                    flags | AtFlags::EMPTY_PATH,
+                    fields,
+                )?)
+            }
+            _ => Err(FileError::NotFound),
+        }
+    }
+
+    /// Whether the directory of this name may serve every regular file that is directly in it.
+    fn serves_all_in(&self, name: &[u8]) -> bool {
+        if let Some(known) = self.served_directories.borrow().get(name) {
+            return *known;
+        }
+        let serves = Located::new(&self.directory.handle, &relative(name))
+            .is_ok_and(|it| self.contains(&it) && !self.is_node_data(&it.path));
+        let mut known = self.served_directories.borrow_mut();
+        known.insert(name.to_vec(), serves);
+        serves
+    }
+
     fn locate(&self, name: &[u8], kind: FileType) -> Result<Located, FileError> {
-        let file = Located::new(&self.directory.handle, &[b".".as_slice(), name].concat())?;
+        let file = Located::new(&self.directory.handle, &relative(name))?;
         let is_served = self.contains(&file)
             && FileType::from_raw_mode(fstat(&file.handle)?.st_mode) == kind
-            && !self.is_node_data(&file);
+            && !file.path.parent().is_some_and(|it| self.is_node_data(it));
         is_served.then_some(file).ok_or(FileError::NotFound)
     }
 
@@ -144,15 +198,24 @@ impl Root {
             && !excluded.any(|it| file.path.starts_with(it))
     }
 
-    /// Whether a directory between the root and `file` belongs to a node. One can appear at any
+    /// Whether `directory`, or one between the root and it, belongs to a node. One can appear at any
     /// time, because the default data directory is in the working directory.
-    fn is_node_data(&self, file: &Located) -> bool {
+    fn is_node_data(&self, directory: &Path) -> bool {
         let root = self.directory.path.as_path();
-        let parents = file.path.ancestors().skip(1);
-        parents
+        let mut known = self.node_directories.borrow_mut();
+        directory
+            .ancestors()
             .take_while(|it| *it == root || !root.starts_with(it))
-            .any(belongs_to_node)
+            .any(|it| {
+                *known
+                    .entry(it.into())
+                    .or_insert_with(|| belongs_to_node(it))
+            })
     }
+}
+
+fn relative(name: &[u8]) -> Vec<u8> {
+    [b".".as_slice(), name].concat()
 }
 
 /// Recognizes a data directory, and the credentials that `skein join` writes before the rest of one.

@@ -115,8 +115,7 @@ pub(super) async fn maintenance_reply(
     context: &RequestContext<'_>,
 ) -> Option<Box<LocalReply>> {
     let files = &context.worker().files;
-    let reading = files.read_maintenance_page(&page.file, context.started);
-    let (content, content_type) = reading.await?;
+    let (content, content_type) = files.read_maintenance_page(&page.file).await?;
     let status = page.status(context.received.method.as_str(), Some(content.len() as u64));
     let mut reply = LocalReply::new(StatusCode::from_u16(status).ok()?);
     // For a gRPC call, the body would become a header.
@@ -148,18 +147,13 @@ async fn find(
             name: probe.name.clone(),
             encodings: SmallVec::new(),
         };
-        let opening = context.worker().files.open(files, request, context.started);
-        probe.check(&opening.await)?;
+        probe.check(&context.worker().files.open(files, request).await)?;
     }
     let request = FileRequest {
         name: FileName::of_request(&context.received.method, path)?,
         encodings: accepted(&context.head.headers, &files.precompressed),
     };
-    context
-        .worker()
-        .files
-        .open(files, request, context.started)
-        .await
+    context.worker().files.open(files, request).await
 }
 
 /// The encodings among `offered` that the client accepts, best first.

@@ -149,6 +149,7 @@ fn sweep(worker: &Worker, now: Instant) {
     }
     worker.routing().sweep(now);
     worker.filters.sweep();
+    worker.files.sweep();
     worker.expire_parked(now);
     worker.flows.in_flight.publish(now);
     worker.sampler.tick();

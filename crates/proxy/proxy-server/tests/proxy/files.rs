@@ -1,5 +1,6 @@
 //! Static files. `tests/system/gateway/static_files.py` compares them with nginx and Caddy.
 
+mod cached;
 mod deployed;
 
 use std::fs::{self, File, FileTimes};
