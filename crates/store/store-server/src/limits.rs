@@ -32,6 +32,8 @@ pub(crate) const KEY_WAIT_MAX: Duration = Duration::from_secs(600);
 pub(crate) const KEY_WAITER_BYTES: usize = 16 << 10;
 /// The most bytes of keys and values in a prefix that a GET renders. More get a 422.
 pub(crate) const KEY_DOCUMENT_BYTES_MAX: usize = 16 << 20;
+/// The rendered prefixes that a server keeps between requests. The least recently read are dropped.
+pub(crate) const KEPT_DOCUMENTS_BYTES_MAX: usize = 16 << 20;
 /// Concurrent snapshot downloads per node. Each keeps an old image in memory and a thread busy.
 /// Further requests get "too many requests".
 pub(crate) const SNAPSHOTS_MAX: usize = 4;

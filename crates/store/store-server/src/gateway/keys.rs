@@ -10,6 +10,7 @@ mod error;
 pub(crate) mod fuzz;
 mod metrics;
 mod read;
+mod recent;
 mod relayed;
 mod request;
 mod slashes;

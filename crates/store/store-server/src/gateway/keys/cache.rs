@@ -1,4 +1,5 @@
-//! Renders the keys of a path once for all requests that are open for it.
+//! Renders the keys of a path once for all requests that are open for it, and keeps the most recently
+//! read documents for later requests.
 //!
 //! A rendering depends only on the keys, never on the caller, whose permission every request
 //! checks on the image that it reads.
@@ -16,10 +17,11 @@ use store_mvcc::{Image, KeyRange, RangeOp, SCAN_BUDGET, SharedKeyValue};
 use tonic::Status;
 
 use super::error::{Refusal, refuse};
+use super::recent::Recent;
 use super::request::{is_prefix, range_of};
 use super::tag::{self, Tags};
 use crate::document::{Defect, Document, size_of_key};
-use crate::limits::{JSON_OFFLOAD_BYTES, KEY_DOCUMENT_BYTES_MAX};
+use crate::limits::{JSON_OFFLOAD_BYTES, KEPT_DOCUMENTS_BYTES_MAX, KEY_DOCUMENT_BYTES_MAX};
 use crate::request::offload;
 use crate::request::response::command_error;
 
@@ -51,9 +53,21 @@ impl AsRef<[u8]> for SharedBody {
     }
 }
 
-/// The entries of the open requests. Clones share them.
+/// What a kept document counts beside its body and its prefixes, which also limits their number.
+const KEPT_OVERHEAD_BYTES: usize = 1 << 10;
+/// Rendering this much of a document takes about as long as checking one revision for its keys.
+const BYTES_PER_SCANNED_REVISION: usize = 64;
+
+/// Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Cache(Arc<Mutex<HashMap<Selection, Weak<Entry>>>>);
+pub(crate) struct Cache(Arc<Mutex<Entries>>);
+
+#[derive(Default)]
+struct Entries {
+    open: HashMap<Selection, Weak<Entry>>,
+    /// The documents that have no open request.
+    kept: Recent<Selection, Latest, KEPT_DOCUMENTS_BYTES_MAX>,
+}
 
 /// Lasts as long as a request for its selection is open.
 pub(super) struct Entry {
@@ -83,16 +97,27 @@ enum Content {
         _memory: HeldMemory,
     },
     Rendered(Result<Arc<Rendering>, Status>),
+    /// A document that has outlasted its requests, and is charged to no client until the next one.
+    Kept {
+        tag: HeaderValue,
+        body: Bytes,
+    },
 }
 
 impl Latest {
     /// About how much a response takes; nothing if its client has one of the `known` tags.
     pub(super) fn response_bytes(&self, known: Option<&Tags>) -> usize {
-        match &self.content {
-            Content::Rendered(Ok(it)) if !known.is_some_and(|known| known.matches(&it.tag)) => {
-                it.body.len()
-            }
+        match self.rendered() {
+            Some((tag, body)) if !known.is_some_and(|known| known.matches(tag)) => body.len(),
             _ => self.unrendered_bytes(),
+        }
+    }
+
+    fn rendered(&self) -> Option<(&HeaderValue, &Bytes)> {
+        match &self.content {
+            Content::Rendered(Ok(it)) => Some((&it.tag, &it.body)),
+            Content::Kept { tag, body } => Some((tag, body)),
+            Content::Unrendered { .. } | Content::Rendered(Err(_)) => None,
         }
     }
 
@@ -100,7 +125,7 @@ impl Latest {
     pub(super) fn unrendered_bytes(&self) -> usize {
         match self.content {
             Content::Unrendered { bytes, .. } => bytes,
-            Content::Rendered(_) => 0,
+            Content::Rendered(_) | Content::Kept { .. } => 0,
         }
     }
 }
@@ -108,19 +133,32 @@ impl Latest {
 impl Cache {
     pub(super) fn entry(&self, selection: Selection) -> Arc<Entry> {
         let mut entries = self.0.lock();
-        entries
-            .get(&selection)
-            .and_then(Weak::upgrade)
-            .unwrap_or_else(|| {
-                let entry = Arc::new(Entry {
-                    cache: self.clone(),
-                    selection: selection.clone(),
-                    range: range_of(selection.key.clone()),
-                    latest: tokio::sync::Mutex::default(),
-                });
-                entries.insert(selection, Arc::downgrade(&entry));
-                entry
-            })
+        if let Some(open) = entries.open.get(&selection).and_then(Weak::upgrade) {
+            return open;
+        }
+        let entry = Arc::new(Entry {
+            cache: self.clone(),
+            selection: selection.clone(),
+            range: range_of(selection.key.clone()),
+            latest: entries.kept.take(&selection).into(),
+        });
+        entries.open.insert(selection, Arc::downgrade(&entry));
+        entry
+    }
+}
+
+impl Entries {
+    /// Keeps only documents, because a single key needs no rendering.
+    fn keep(&mut self, selection: &Selection, latest: Latest) {
+        let (Some(document), Some((tag, body))) = (&latest.document, latest.rendered()) else {
+            return;
+        };
+        let prefixes = document.json_prefixes.iter();
+        let prefixes: usize = prefixes.map(|it| size_of::<Bytes>() + it.len()).sum();
+        let bytes = KEPT_OVERHEAD_BYTES + 2 * selection.key.len() + prefixes + body.len();
+        let (tag, body) = (tag.clone(), body.clone());
+        let content = Content::Kept { tag, body };
+        (self.kept).insert(selection.clone(), Latest { content, ..latest }, bytes);
     }
 }
 
@@ -128,8 +166,11 @@ impl Drop for Entry {
     fn drop(&mut self) {
         let mut entries = self.cache.0.lock();
         // A new request may have replaced this entry.
-        if (entries.get(&self.selection)).is_some_and(|it| it.strong_count() == 0) {
-            entries.remove(&self.selection);
+        if (entries.open.get(&self.selection)).is_some_and(|it| it.strong_count() == 0) {
+            entries.open.remove(&self.selection);
+            if let Some(latest) = self.latest.get_mut().take() {
+                entries.keep(&self.selection, latest);
+            }
         }
     }
 }
@@ -187,6 +228,7 @@ impl Entry {
         };
         let result = match &latest.content {
             Content::Rendered(result) => return result.clone(),
+            Content::Kept { tag, body } => Ok(Rendering::of_document(tag.clone(), body.clone())),
             Content::Unrendered { kvs, bytes, .. } if *bytes >= JSON_OFFLOAD_BYTES => {
                 block_in_place(|| render(kvs))
             }
@@ -202,6 +244,11 @@ impl Entry {
         let since = latest.revision;
         if image.revision() <= since {
             return image.revision() == since;
+        }
+        if let Content::Kept { body, .. } = &latest.content
+            && image.revision().abs_diff(since) > (body.len() / BYTES_PER_SCANNED_REVISION) as u64
+        {
+            return false;
         }
         let budget = SCAN_BUDGET.max(latest.keys);
         let scan = || {
@@ -223,12 +270,18 @@ fn render_document(document: &Document, kvs: &[SharedKeyValue]) -> Result<Render
     let text = document.render(kvs);
     let text = text.map_err(|defect| refuse(Refusal::Document(defect)))?;
     let body = Bytes::from((text + "\n").into_bytes().into_boxed_slice());
-    Ok(Rendering {
-        tag: tag::of_document(&body),
-        content_type: Some(JSON),
-        _memory: HeldMemory::charge(body.len()),
-        body,
-    })
+    Ok(Rendering::of_document(tag::of_document(&body), body))
+}
+
+impl Rendering {
+    fn of_document(tag: HeaderValue, body: Bytes) -> Self {
+        Self {
+            tag,
+            content_type: Some(JSON),
+            _memory: HeldMemory::charge(body.len()),
+            body,
+        }
+    }
 }
 
 impl Selection {
@@ -256,7 +309,8 @@ impl Selection {
 
 #[cfg(test)]
 mod tests {
-    use store_mvcc::{Command, Machine, Proposal, PutOp};
+    use proptest::prelude::*;
+    use store_mvcc::{Command, DeleteOp, Machine, Proposal, PutOp};
 
     use super::*;
 
@@ -291,14 +345,68 @@ mod tests {
         assert_eq!(third.tag, first.tag);
     }
 
+    /// The body for one request, which has ended by the time that this returns.
+    fn read(cache: &Cache, key: &'static str, image: &Image, epoch: u64) -> Result<Bytes, String> {
+        let (key, encoding) = (key.into(), None);
+        let entry = cache.entry(Selection { key, encoding });
+        let mut locked = entry.latest.try_lock().unwrap();
+        let rendering = entry.render(entry.refresh(&mut locked, image, epoch).unwrap());
+        (rendering.map(|it| it.body.clone())).map_err(|status| status.message().to_owned())
+    }
+
+    /// Long enough that checking some revisions is less work than rendering it.
+    fn long_put(key: &'static str, version: u8) -> Proposal {
+        Proposal::new(Command::Put(PutOp::new(key, format!("{version:1000}"))))
+    }
+
+    #[test]
+    fn a_later_request_shares_the_document_until_its_keys_or_the_epoch_change() {
+        let (cache, mut machine) = (Cache::default(), Machine::default());
+        let mut after = |key, version, epoch| {
+            machine.apply(&long_put(key, version));
+            read(&cache, "a/", &machine.image(), epoch).unwrap()
+        };
+        let first = after("a/x", 1, 0);
+        assert_eq!(after("b/x", 1, 0).as_ptr(), first.as_ptr());
+        let second = after("a/x", 2, 0);
+        assert_ne!(second, first);
+        assert_ne!(after("b/x", 2, 1).as_ptr(), second.as_ptr());
+    }
+
+    proptest! {
+        #[test]
+        fn a_kept_document_gives_the_response_of_an_empty_cache(
+            steps in prop::collection::vec((0..8_u8, 0..5_usize, any::<u8>()), 0..60),
+        ) {
+            let (cache, mut machine, mut epoch) = (Cache::default(), Machine::default(), 0);
+            for (action, index, version) in steps {
+                let key = ["a/x", "a/y", "a/y/z", "a0", "b/x"][index];
+                let delete = Command::Delete(DeleteOp::new(KeyRange::prefix(key)));
+                let revision = machine.image().revision();
+                match action {
+                    0 | 1 => drop(machine.apply(&long_put(key, version))),
+                    2 => drop(machine.apply(&Proposal::new(delete))),
+                    3 => drop(machine.apply(&Proposal::new(Command::Compact { revision }))),
+                    // A repair replaces the history.
+                    4 if version < 64 => (machine, epoch) = (Machine::default(), epoch + 1),
+                    _ => {
+                        let (key, image) = (["a/", "a/", "a/y/", "b/", "a/x"][index], machine.image());
+                        let expected = read(&Cache::default(), key, &image, epoch);
+                        prop_assert_eq!(read(&cache, key, &image, epoch), expected);
+                    }
+                }
+            }
+        }
+    }
+
     #[test]
     fn an_entry_is_shared_until_its_last_request_ends() {
         let cache = Cache::default();
         let (first, second) = (cache.entry(selection()), cache.entry(selection()));
         assert!(Arc::ptr_eq(&first, &second));
         drop(first);
-        assert_eq!(cache.0.lock().len(), 1);
+        assert_eq!(cache.0.lock().open.len(), 1);
         drop(second);
-        assert!(cache.0.lock().is_empty());
+        assert!(cache.0.lock().open.is_empty());
     }
 }

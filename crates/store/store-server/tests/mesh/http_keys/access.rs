@@ -82,6 +82,36 @@ fn a_request_has_the_permissions_and_the_name_of_its_user() {
 }
 
 #[test]
+fn a_kept_document_follows_every_change_of_keys_policies_and_access() {
+    store_sim::test(async {
+        let mesh = Mesh::form(3).await;
+        let (leader, follower) = (mesh.leader().await, mesh.follower().await);
+        let (leader, node, ann) = (mesh.node(leader), mesh.node(follower), basic(ANN));
+        // A short document would be rendered again after any write.
+        let long = format!("\"{}\"", "x".repeat(10_000));
+        for key in ["r/long", "secret/long"] {
+            put(leader, key, "", &long).await.expect(204);
+        }
+        for count in ["1", "2"] {
+            put(leader, "r/count", "", count).await.expect(204);
+            assert_eq!(get(node, "r/", "").await.json()["count"], count);
+        }
+        set_policy(leader, json!({ "prefix": "r/", "values": "json" })).await;
+        assert_eq!(get(node, "r/", "").await.json()["count"], 2);
+
+        let secret = get(node, "secret/", "").await.expect(200).if_none_match();
+        let (root, _) = enable_auth(leader).await;
+        get(node, "secret/", "").await.expect(401);
+        get(node, "secret/", &ann).await.expect(403);
+        let guess = format!("{ann}\r\n{secret}");
+        get(node, "secret/", &guess).await.expect(403);
+        get(node, "r/", &ann).await.expect(200);
+        revoke(leader, &root, "ann", "r/").await.unwrap();
+        get(node, "r/", &ann).await.expect(403);
+    });
+}
+
+#[test]
 fn a_change_of_access_ends_waits_and_logins() {
     store_sim::test(async {
         let mesh = Mesh::form(3).await;
