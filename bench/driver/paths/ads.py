@@ -67,15 +67,14 @@ class Stream:
 
 
 class Client:
-    """An Envoy with the label `proxy=envoy`, which has its whole config once it is constructed."""
+    """An Envoy that has its whole config once it is constructed."""
 
     def __init__(self, address: str, is_delta: bool) -> None:
         method = "DeltaAggregatedResources" if is_delta else "StreamAggregatedResources"
         self.stream = Stream(address, f"/envoy.service.discovery.v3.AggregatedDiscoveryService/{method}")
         self.is_delta = is_delta
         self.names: dict[bytes, bytes] = {}
-        labels = _struct(b"labels", _field(5, _struct(b"proxy", _field(3, b"envoy"))))
-        self.node = _field(1 if is_delta else 2, _field(1, b"bench") + _field(3, labels) + _field(6, b"envoy"))
+        self.node = _field(1 if is_delta else 2, _field(1, b"bench") + _field(6, b"envoy"))
         self._subscribe(ENDPOINTS, [_find(cluster, 1) for cluster in self._subscribe(CLUSTERS, [])])
         # Of a listener: filter_chains, filters, typed_config, value, rds, route_config_name.
         self._subscribe(ROUTES, [_find(listener, 3, 3, 4, 2, 3, 2) for listener in self._subscribe(LISTENERS, [])])
@@ -100,10 +99,6 @@ class Client:
         if len(resources) < max(len(names), 1):
             raise BenchError(f"{kind.decode()}: only {len(resources)} resources arrived")
         return resources
-
-
-def _struct(name: bytes, value: bytes) -> bytes:
-    return _field(1, _field(1, name) + _field(2, value))
 
 
 def _field(number: int, value: bytes) -> bytes:

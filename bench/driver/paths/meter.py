@@ -7,11 +7,13 @@ import time
 from collections.abc import Callable, Mapping
 
 from .. import members
-from ..process import BenchError, Process
+from ..process import BenchError, Process, wait_for
 from ..run import Run
 
 # Does some operations, and returns how many.
 Work = Callable[[], int]
+# A node that uses more of a core is still applying its config.
+IDLE_SHARE_MAX = 0.15
 
 
 class Meter:
@@ -19,7 +21,12 @@ class Meter:
 
     def __init__(self, run: Run, *processes: Process, idle_seconds: float = 0.5) -> None:
         self.rounds, self.processes, self.idle_share = run.rounds, processes, 0.0
-        self.idle_share = self.seconds(lambda: time.sleep(idle_seconds)) / idle_seconds
+
+        def share() -> float:
+            started = time.monotonic()
+            return self.seconds(lambda: time.sleep(idle_seconds)) / (time.monotonic() - started)
+        wait_for("the node is idle", lambda: share() < IDLE_SHARE_MAX, 120, 0)
+        self.idle_share = share()
 
     def seconds(self, work: Callable[[], object]) -> float:
         started, before = time.monotonic(), self._used()

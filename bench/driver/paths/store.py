@@ -12,13 +12,15 @@ from ..cost.servers import Servers, _wait_until_listening
 from ..process import Process
 from ..run import Run
 from ..table import OURS, Figure, Section
-from .meter import Meter, repeat, request
+from .meter import Meter, apply, repeat, request
 
 NO_POLICY = "no policy"
-KEYS, USERS, OPEN_CONNECTIONS = (2_000, 50_000), (1, 1_000), (0, 5_000)
+# A mesh that `skein init` makes starts with this.
+POLICY = "{kind: KeyPolicy, name: all-keys, prefix: '', history: {versions: 5, max_age: 7d}}"
+KEYS, USERS, OPEN_CONNECTIONS = (2_000, 20_000), (1, 1_000), (0, 5_000)
 # With more than the policy's five versions of each key, every put also drops one.
 VERSIONS = 6
-ROUND_PUTS = 50_000
+ROUND_PUTS = 20_000
 
 
 def measure_puts(run: Run) -> Section:
@@ -27,8 +29,8 @@ def measure_puts(run: Run) -> Section:
     for name in (OURS, NO_POLICY):
         with Servers(run.folder("puts"), proxies.Job()) as servers:
             node, process = servers.node(run.tools.skein, ())
-            if name == NO_POLICY:
-                node.ask("config", "delete", "KeyPolicy/all-keys", "--endpoints", node.clients[0])
+            if name == OURS:
+                apply(node, POLICY)
             meter = Meter(run, process)
             for figure, keys in zip(figures, KEYS, strict=True):
                 _put(node.clients[0], keys, VERSIONS * keys)

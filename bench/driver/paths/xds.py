@@ -12,7 +12,7 @@ from functools import partial
 from .. import proxies
 from ..cost.servers import Servers
 from ..features import Json
-from ..process import free_port
+from ..process import Process, free_port
 from ..run import Run
 from ..table import OURS, Figure, Section
 from . import ads
@@ -29,11 +29,15 @@ def measure(run: Run) -> Section:
     figures = []
     for clusters in SIZES:
         with Servers(run.folder("xds"), proxies.Job()) as servers:
-            meter, writer = _start(run, servers, clusters, [])
+            process, writer = _start(run, servers, clusters, [])
+            meter = Meter(run, process)
             plain = {name: meter.micros(work) for name, work in writer.changes([]).items()}
         with Servers(run.folder("xds"), proxies.Job()) as servers:
             address = f"127.0.0.1:{free_port()}"
-            meter, writer = _start(run, servers, clusters, ["--xds-addr", address])
+            process, writer = _start(run, servers, clusters, ["--xds-addr", address])
+            # The first client waits until the config is translated.
+            _visit(address, is_delta=True)
+            meter = Meter(run, process)
             for protocol, is_delta in (("state of the world", False), ("delta", True)):
                 clients = [ads.Client(address, is_delta) for _ in range(CLIENTS)]
                 found = {"a new client": meter.micros(repeat(3, partial(_visit, address, is_delta)))}
@@ -66,16 +70,14 @@ class Writer:
         time.sleep(SETTLE_SECONDS)
 
 
-def _start(run: Run, servers: Servers, clusters: int, flags: Sequence[str]) -> tuple[Meter, Writer]:
+def _start(run: Run, servers: Servers, clusters: int, flags: Sequence[str]) -> tuple[Process, Writer]:
     node, process = servers.node(run.tools.skein, (), flags)
-    # Only the clients have this listener, and nothing connects to it or to the endpoints.
-    listener = {"kind": "Listener", "name": "edge", "bind": "127.0.0.1:8080", "protocol": "http",
-                "nodes": {"proxy": "envoy"}}
+    # Without `nodes`, it is translated for gRPC clients too. Nothing connects to it or to the endpoints.
+    listener = {"kind": "Listener", "name": "edge", "bind": f"127.0.0.1:{free_port()}", "protocol": "http"}
     resources = [listener, *(make(number, 0) for number in range(clusters) for make in (_cluster, _host))]
     apply(node, "\n---\n".join(map(json.dumps, resources)))
     connection = servers.enter_context(contextlib.closing(http.client.HTTPConnection(node.clients[0], timeout=60)))
-    time.sleep(1)
-    return Meter(run, process), Writer(connection)
+    return process, Writer(connection)
 
 
 def _visit(address: str, is_delta: bool) -> None:
