@@ -117,15 +117,17 @@ mod tests {
 
     #[test]
     fn the_work_for_rewrite_rules_is_linear() {
-        for (open, flag, close) in [
-            ("", "permanent", ""),
-            ("", "last", ""),
-            ("location / {", "break", "}"),
-        ] {
-            let [one, two, three] = [100, 200, 300].map(|count| {
+        for (flag, is_in_location) in [("permanent", false), ("last", false), ("break", true)] {
+            let [one, two, three] = [20, 40, 60].map(|count| {
                 let rule = |it| format!("rewrite ^/old{it}/(.*)$ /new{it}/$1 {flag};");
                 let rules = String::from_iter((100..100 + count).map(rule));
-                work(&format!("server {{ root /srv; {open} {rules} {close} }}"))
+                let (outer, inner) = if is_in_location {
+                    ("", &*rules)
+                } else {
+                    (&*rules, "")
+                };
+                let location = format!("location / {{ {inner} proxy_pass http://127.0.0.1:1; }}");
+                work(&format!("server {{ {outer} {location} }}"))
             });
             assert_eq!(three - two, two - one, "{flag}");
         }
