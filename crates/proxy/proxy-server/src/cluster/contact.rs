@@ -217,7 +217,7 @@ impl Contact {
         let socket = SockRef::from(stream);
         let is_ours = self.keepalive != Keepalive::Configured;
         let wanted = Tuning {
-            limits_back_off: is_ours && state.is_backing_off && state.probes == 0,
+            limits_back_off: is_ours && may_limit_back_off(state),
             has_user_timeout: self.keepalive == Keepalive::Default && state.is_retransmitting,
             discards_on_close: self.evidence.get().is_stalled,
         };
@@ -307,6 +307,12 @@ impl Drop for Awaiting<'_> {
     }
 }
 
+/// The kernel gives up after a number of lost window probes, so those must not become more frequent.
+/// Keepalive probes that were lost before data was written stay in the same count, and do not matter.
+fn may_limit_back_off(state: TcpState) -> bool {
+    state.is_backing_off && (state.is_retransmitting || state.probes == 0)
+}
+
 /// Enables TCP keepalive, with the cluster's settings if it has any.
 pub(super) fn set_keepalive(
     stream: &TcpStream,
@@ -391,6 +397,20 @@ mod tests {
         for state in others {
             assert_eq!(evidence.add(state, None).quiet, Duration::ZERO);
         }
+    }
+
+    #[test]
+    fn retransmissions_stay_frequent_after_lost_keepalive_probes() {
+        let probing = TcpState {
+            is_backing_off: true,
+            probes: 2,
+            ..TcpState::default()
+        };
+        assert!(!may_limit_back_off(probing));
+        assert!(may_limit_back_off(TcpState {
+            is_retransmitting: true,
+            ..probing
+        }));
     }
 
     #[test]
