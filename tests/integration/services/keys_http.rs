@@ -145,6 +145,50 @@ fn a_service_uses_its_keys_over_http_and_a_web_page_cannot() {
     keys.put("/db/host", "db2").expect(403);
 }
 
+#[test]
+fn a_repeated_read_needs_no_body_from_the_server_and_is_never_stale() {
+    let mesh = SecureMesh::for_services(1);
+    mesh.apply(SERVICE);
+    let node = &mesh.nodes[0];
+    let mut keys = Keys::open(node);
+    let bodies = || node.metric("skein_store_http_reads_total{status=\"200\"}");
+    for workers in ["1", "2", "1"] {
+        mesh.skein(&["put", &format!("{PREFIX}/workers"), workers])
+            .ok();
+        let (before, first) = (bodies(), keys.get("/").expect(200));
+        assert_eq!(json_of(&first), json!({ "workers": workers }));
+        // None of these may wait, because the client lacks the document.
+        for (query, headers) in [
+            ("", ""),
+            ("?wait=10m", ""),
+            ("?wait=10m", "if-none-match: \"other\"\r\n"),
+        ] {
+            let again = keys
+                .send("GET", &format!("/{query}"), headers, "")
+                .expect(200);
+            assert_eq!(
+                (&again.body, again.header("etag")),
+                (&first.body, first.header("etag"))
+            );
+        }
+        assert!(bodies() - before < 2.0);
+    }
+
+    // The node's own config still allows the read, so only the server can refuse it.
+    let role = "skein-service/default/shop";
+    mesh.skein(&[
+        "role",
+        "revoke-permission",
+        role,
+        &format!("{PREFIX}/"),
+        "--prefix",
+    ])
+    .ok();
+    for path in ["/", "/?stale=true", "/workers"] {
+        assert_eq!(keys.get(path).expect(403).header("etag"), None);
+    }
+}
+
 /// Runs `fault` while the service waits for a change and keeps writing. No request may fail.
 fn survive(mesh: &mut SecureMesh, name: &str, fault: impl FnOnce(&mut SecureMesh)) {
     let [mut waiter, mut writer] = [(); 2].map(|()| Keys::open(&mesh.nodes[3]));

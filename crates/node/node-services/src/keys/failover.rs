@@ -4,10 +4,12 @@
 //! lost is first settled by its id (see [`store_api::write_id`]), and sent again only if that
 //! cancelled it. A read of a document also passes through the node's [copy](super::copies).
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::maybe_done;
 use http_body_util::{BodyExt as _, Full, Limited};
 use lifecycle::Backoff;
 use mesh_link::{Connection, RelayedCall, Session};
@@ -25,7 +27,7 @@ use tonic::{Code, Status};
 
 use super::copies::{Origin, Rejection, Slot};
 use super::followers::Follower;
-use super::relay::{CONNECT_TIMEOUT, Health, Relay, SILENCE_MAX, lost, unreachable};
+use super::relay::{CONNECT_TIMEOUT, Relay, SILENCE_MAX, lost, unreachable};
 
 /// How long a request looks for a server with a quorum.
 const FAILOVER_MAX: Duration = Duration::from_secs(10);
@@ -35,6 +37,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 const STALE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long silent servers delay a read that the node's copy can serve.
 const COPY_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a read's first server has to respond, before it is probed.
+const PROBE_DELAY: Duration = Duration::from_millis(100);
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const ERROR_BYTES_MAX: usize = RelayedCall::PERMIT_BYTES;
@@ -53,7 +57,12 @@ pub(crate) async fn forward(relay: &Relay, call: Call) -> Response<Body> {
     }
     let slot = (read.as_ref()).and_then(|it| relay.copies.slot(&relay.service, it));
     let response = match Request::admit(relay, slot.as_ref(), Call::from_parts(head, body)).await {
-        Ok(request) => Box::pin(request.run()).await,
+        Ok(request) => {
+            let response = Box::pin(request.run()).await;
+            let is_denied = response.status() == StatusCode::FORBIDDEN;
+            slot.filter(|_| is_denied).inspect(Slot::remove);
+            response
+        }
         Err(status) => slot
             .filter(|it| it.read.query.allows_stale && status.code() == Code::Unavailable)
             .and_then(|it| it.respond_stale())
@@ -98,10 +107,20 @@ struct Request<'a> {
     horizon: Instant,
     /// The attempt of a write that may have been applied.
     unsettled: Option<WriteId>,
+    /// Whether the next attempt precedes its probe. That holds for the first of a read without a wait.
+    is_eager: bool,
 }
 
 /// The response for the client, or the reason to try another server.
 type Attempt = Result<Response<Body>, String>;
+
+/// Why a server has not served a request.
+enum Setback {
+    /// It has no leader, and has applied this revision.
+    Leaderless(u64),
+    Probe(String),
+    Attempt(String),
+}
 
 /// A pass in which no server with a quorum has responded.
 struct NoQuorum {
@@ -144,6 +163,7 @@ impl<'a> Request<'a> {
             deadline: now + FAILOVER_MAX,
             horizon: wait_end.max(now + SILENCE_MAX),
             unsettled: None,
+            is_eager: is_read && query.wait.is_zero(),
         })
     }
 
@@ -203,27 +223,18 @@ impl<'a> Request<'a> {
                 Ok(connection) => connection,
                 Err(cause) => break cause,
             };
-            let error = match self.relay.probe(connection.session.clone()).await {
-                Err(error) => error,
-                Ok(Health { revision: None, .. }) => {
-                    "it serves no keys over HTTP; upgrade it to 0.6".to_owned()
-                }
-                Ok(Health {
-                    has_leader: false,
-                    revision: Some(revision),
-                    ..
-                }) => {
+            let error = match self.try_server(&connection).await {
+                Ok(response) => return Ok(response),
+                Err(Setback::Leaderless(revision)) => {
                     servers.lacks_quorum(&connection.server);
                     leaderless.push((revision, connection));
                     continue;
                 }
-                Ok(health) => match self.attempt(&connection, health.position).await {
-                    Ok(response) => return Ok(response),
-                    Err(error) => {
-                        self.extend_deadline();
-                        error
-                    }
-                },
+                Err(Setback::Probe(error)) => error,
+                Err(Setback::Attempt(error)) => {
+                    self.extend_deadline();
+                    error
+                }
             };
             servers.failed(&connection.server, &error);
         };
@@ -233,16 +244,49 @@ impl<'a> Request<'a> {
         Err(NoQuorum { cause, newest })
     }
 
+    async fn try_server(&mut self, connection: &Connection) -> Result<Response<Body>, Setback> {
+        if !self.head.method.is_safe() {
+            let position = self.probe(connection).await?;
+            return (self.attempt_write(connection, position).await).map_err(Setback::Attempt);
+        }
+        let is_eager = std::mem::take(&mut self.is_eager);
+        // A server that loses its quorum must end the wait, because the others may have one.
+        let mut read = pin!(maybe_done(self.read(connection.session.clone(), false)));
+        if is_eager {
+            drop(timeout(PROBE_DELAY, &mut read).await);
+        }
+        // Only a server with a quorum sends a tag, which is more than the probe would show.
+        let is_served = matches!(
+            read.as_mut().output_mut(),
+            Some(Ok(response)) if response.headers().contains_key(header::ETAG)
+        );
+        if !is_served {
+            self.probe(connection).await?;
+            read.as_mut().await;
+        }
+        let attempt = read.take_output().expect("the read has finished");
+        attempt.map_err(Setback::Attempt)
+    }
+
+    /// Checks that the server has a leader, and returns the position for a write's id.
+    async fn probe(&self, connection: &Connection) -> Result<Option<u64>, Setback> {
+        let health = self.relay.probe(connection.session.clone()).await;
+        let health = health.map_err(Setback::Probe)?;
+        match health.revision {
+            None => Err(Setback::Probe(
+                "it serves no keys over HTTP; upgrade it to 0.6".to_owned(),
+            )),
+            Some(_) if health.has_leader => Ok(health.position),
+            Some(revision) => Err(Setback::Leaderless(revision)),
+        }
+    }
+
     /// The time at a server with a leader does not count, up to the end of the wait.
     fn extend_deadline(&mut self) {
         self.deadline = Instant::now().min(self.horizon) + FAILOVER_MAX;
     }
 
-    async fn attempt(&mut self, connection: &Connection, position: Option<u64>) -> Attempt {
-        if self.head.method.is_safe() {
-            // A server that loses its quorum must end the wait, because the others may have one.
-            return self.read(connection.session.clone(), false).await;
-        }
+    async fn attempt_write(&mut self, connection: &Connection, position: Option<u64>) -> Attempt {
         if let Some(id) = self.unsettled {
             position.ok_or("it cannot settle a write")?;
             let settles = true;
@@ -291,25 +335,30 @@ impl<'a> Request<'a> {
 
     async fn read(&self, session: Session, allows_stale: bool) -> Attempt {
         let Some(slot) = self.slot else {
-            return self.send_read(session, self.call(), allows_stale).await;
+            let wait = self.remaining_wait();
+            return (self.send_read(session, self.call(), wait, allows_stale)).await;
         };
-        // If the client has a version that the node lacks, the node fetches it before it waits.
-        let mut known = slot.get().filter(|it| slot.read.knows(&it.tag));
+        // The server sends only a document that differs from the copy. The node waits for a change
+        // only once the client is known to have the same version.
+        let mut known = slot.get();
         loop {
-            let (mut call, sent, has_waited) = (self.call(), Instant::now(), known.is_some());
+            let (mut call, sent) = (self.call(), Instant::now());
+            let has_waited = known.as_ref().is_some_and(|it| slot.read.knows(&it.tag));
+            let wait = if has_waited {
+                self.remaining_wait()
+            } else {
+                Duration::ZERO
+            };
             match &known {
                 Some(it) => call
                     .headers_mut()
                     .insert(header::IF_NONE_MATCH, it.tag.clone()),
                 None => call.headers_mut().remove(header::IF_NONE_MATCH),
             };
-            let response = self.send_read(session.clone(), call, allows_stale).await?;
+            let response = (self.send_read(session.clone(), call, wait, allows_stale)).await?;
             match response.status() {
                 StatusCode::OK | StatusCode::NOT_MODIFIED => {}
-                StatusCode::FORBIDDEN => {
-                    slot.remove();
-                    return Ok(response);
-                }
+                StatusCode::FORBIDDEN => return Ok(response),
                 _ if allows_stale && slot.get().is_some() => return Err(reason(response).await),
                 _ => return Ok(response),
             }
@@ -331,14 +380,20 @@ impl<'a> Request<'a> {
         }
     }
 
-    async fn send_read(&self, session: Session, mut call: Call, is_stale: bool) -> Attempt {
+    async fn send_read(
+        &self,
+        session: Session,
+        mut call: Call,
+        wait: Duration,
+        is_stale: bool,
+    ) -> Attempt {
         let limit = if is_stale {
             STALE_WAIT_MAX
         } else {
             Duration::MAX
         };
-        *call.uri_mut() = with_query(&self.head.uri, self.remaining_wait().min(limit), is_stale)
-            .ok_or("the URL is too long")?;
+        *call.uri_mut() =
+            with_query(&self.head.uri, wait.min(limit), is_stale).ok_or("the URL is too long")?;
         match self.relay.send(session, call, &self.permit).await {
             Some(response) if has_failed(&response) => Err(reason(response).await),
             response => response.ok_or_else(lost_reason),
