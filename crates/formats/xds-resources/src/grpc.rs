@@ -26,6 +26,11 @@ const REFUSING_CLUSTER: &str = "skein-refused";
 /// If several listeners serve the host, it prefers one with that port, then one that has the exact
 /// domain, then one that forwards rather than only redirects.
 pub fn grpc_listener(config: &CompiledConfig, name: &str) -> Option<Resource> {
+    listener_with_routes(name, &routes_for(config, name)?)
+}
+
+/// The name of the route configuration of [`grpc_listener`].
+pub(crate) fn routes_for(config: &CompiledConfig, name: &str) -> Option<String> {
     let (host_name, port) = split_host(name).ok()?;
     let listeners = config.listeners.values();
     let served = listeners.filter_map(|it| Some((it, it.router()?.virtual_host(name)?)));
@@ -36,8 +41,12 @@ pub fn grpc_listener(config: &CompiledConfig, name: &str) -> Option<Resource> {
         let forwards = host.routes().any(|(_, it)| it.action.split().is_some());
         (Some(listener.bind.port()) != port, !is_exact, !forwards)
     })?;
+    Some(route_name(listener, host))
+}
+
+pub(crate) fn listener_with_routes(name: &str, routes: &str) -> Option<Resource> {
     let manager = listener::connection_manager(json!({
-        "rds": {"config_source": ads(), "route_config_name": route_name(listener, host)},
+        "rds": {"config_source": ads(), "route_config_name": routes},
         "http_filters": [listener::router_filter()],
     }));
     let json = json!({"name": name, "api_listener": {"api_listener": manager}});

@@ -60,6 +60,8 @@ struct Routes {
 struct Host {
     source: Arc<VirtualHost>,
     encoded: Encoded,
+    /// For gRPC, `encoded` as a resource of its own.
+    resource: Option<Arc<Resource>>,
     collected: Collected,
 }
 
@@ -111,7 +113,7 @@ impl Translator {
             }
         }
         if self.flavor == Flavor::Grpc {
-            served.extend(grpc_listeners(config).chain(grpc::refusing_cluster()));
+            served.extend(grpc_listeners(config, &self.resources).chain(grpc::refusing_cluster()));
         }
         served.extend(self.served_clusters(&served, &mut collected));
         served.extend(dependencies(&mut collected, credentials));
@@ -289,13 +291,13 @@ impl Routes {
         routes.add_hosts(http, previous, None, |host, cx| {
             grpc::route_config(listener, host, cx)
         })?;
-        for host in routes.hosts.values() {
-            let name = grpc::route_name(listener, &host.source);
-            let resource = host
-                .encoded
-                .clone()
-                .into_resource(ResourceType::Route, &name);
-            routes.resources.push(resource.into());
+        for host in routes.hosts.values_mut() {
+            let resource = host.resource.get_or_insert_with(|| {
+                let name = grpc::route_name(listener, &host.source);
+                let encoded = mem::take(&mut host.encoded);
+                encoded.into_resource(ResourceType::Route, &name).into()
+            });
+            routes.resources.push(Arc::clone(resource));
         }
         Ok(routes)
     }
@@ -321,6 +323,7 @@ impl Routes {
                     Host {
                         source: source.clone(),
                         encoded: Encoded::new(ResourceType::Route, &translate(source, &mut cx))?,
+                        resource: None,
                         collected: cx.collected,
                     }
                 }
@@ -332,14 +335,27 @@ impl Routes {
     }
 }
 
-/// A listener for each exact domain.
-fn grpc_listeners(config: &CompiledConfig) -> impl Iterator<Item = Arc<Resource>> {
+/// A listener for each exact domain. One of `previous` is reused if it names the same routes, because
+/// nothing else in it varies.
+fn grpc_listeners(
+    config: &CompiledConfig,
+    previous: &Resources,
+) -> impl Iterator<Item = Arc<Resource>> {
     let domains = config
         .virtual_hosts
         .values()
         .flat_map(|host| host.domains());
     let exact = domains.filter(|it| matches!(it.domain, Domain::Exact(_)));
-    exact.filter_map(|it| grpc::grpc_listener(config, &it.to_string()).map(Arc::new))
+    exact.filter_map(|domain| {
+        let name = domain.to_string();
+        let routes = grpc::routes_for(config, &name)?;
+        match previous.get(ResourceType::Listener, &name) {
+            Some(it) if matches!(&*it.references, [only] if *only.name == *routes) => {
+                Some(Arc::clone(it))
+            }
+            _ => grpc::listener_with_routes(&name, &routes).map(Arc::new),
+        }
+    })
 }
 
 /// The secrets, and the clusters for URLs.

@@ -476,6 +476,29 @@ fn a_grpc_name_selects_the_listener_and_virtual_host() {
     assert_eq!(routes("not a host"), None);
 }
 
+#[test]
+fn a_grpc_listener_follows_its_domain_to_another_host_or_listener() {
+    let shop = host("shop", "routes: [{ to: web }]");
+    let moved = shop.replace("name: shop", "name: main");
+    let other = EDGE.replace("edge", "other");
+    let mut translator = Translator::new(Flavor::Grpc);
+    for (listener, host, expected) in [
+        (EDGE, &shop, "default/edge/default/shop"),
+        (EDGE, &moved, "default/edge/default/main"),
+        (&other, &moved, "default/other/default/main"),
+    ] {
+        let translation = translator.translate(&config(&[listener, WEB, host]), None);
+        let found = translation
+            .resources
+            .get(ResourceType::Listener, "shop.test");
+        assert_eq!(&*found.unwrap().references[0].name, expected);
+        assert_eq!(
+            all(&translation),
+            all(&translate(Flavor::Grpc, &[listener, WEB, host]))
+        );
+    }
+}
+
 /// Changes of which any sequence leads to a valid config.
 fn changes() -> Vec<String> {
     let mutual = "http, tls: { certificates: [{ certificate_chain: /a, private_key: /b }], \
