@@ -74,7 +74,7 @@ pub(super) fn compare(
         let mut examples = Examples::default();
         examples.add_rules(before, &policies.old, &id.name);
         examples.add_rules(after, &policies.new, &id.name);
-        examples.callers.extend(policies.members.iter().cloned());
+        examples.add_members(&policies.members);
         policies.add_labels([before, after], &id.name, &examples.callers);
         let old_ports = old.declared_ports();
         for port in new.declared_ports() {
@@ -155,6 +155,14 @@ impl<'a> Examples<'a> {
         }
     }
 
+    /// Adds one of each class that no rule names, because a named one may have had access already.
+    fn add_members(&mut self, classes: &[Vec<Caller>]) {
+        for class in classes {
+            let unnamed = class.iter().rfind(|it| !self.callers.contains(*it));
+            self.callers.extend(unnamed.cloned());
+        }
+    }
+
     fn add_rule(&mut self, rule: &'a CallRuleSpec, namespace: &Arc<str>) {
         let CallRuleSpec {
             from,
@@ -199,8 +207,8 @@ impl<'a> Examples<'a> {
 struct Policies {
     old: Policy,
     new: Policy,
-    /// One caller for each combination of Segments before and after.
-    members: Vec<Caller>,
+    /// The callers with each combination of Segments before and after.
+    members: Vec<Vec<Caller>>,
     /// The addresses of the caller's node and the instance's that Segments distinguish.
     addresses: Vec<[IpAddr; 2]>,
 }
@@ -327,12 +335,12 @@ impl Policies {
     }
 }
 
-/// One Service for each combination of Segments before and after. `changed` is sorted.
+/// The Services with each combination of Segments before and after. `changed` is sorted.
 fn segment_members(
     [before, after]: [&ConfigSet; 2],
     changed: &[ResourceId],
     [old, new]: [&Policy; 2],
-) -> Vec<Caller> {
+) -> Vec<Vec<Caller>> {
     if old.segments().is_empty() && new.segments().is_empty() {
         return Vec::new();
     }
@@ -349,7 +357,8 @@ fn segment_members(
             class.extend(segments.map(|it| it.selects_written(&id.name.namespace, labels)));
         }
         if class.contains(&true) {
-            members.insert(class, Caller::Service(id.name));
+            let known: &mut Vec<_> = members.entry(class).or_default();
+            known.push(Caller::Service(id.name));
         }
     }
     members.into_values().collect()
