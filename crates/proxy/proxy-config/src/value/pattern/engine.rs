@@ -123,14 +123,15 @@ impl Searcher {
 
     /// The number of groups, including the whole match.
     pub(super) fn groups(&self) -> usize {
-        match self {
+        let groups = match self {
             Self::AtStart { rest, .. } => match &**rest {
-                CapturingRest::OnePass(dfa) => dfa.get_nfa().group_info().all_group_len(),
-                CapturingRest::TwoPass(it) => it.backtracker.get_nfa().group_info().all_group_len(),
-                CapturingRest::General(regex) => regex.captures_len(),
+                CapturingRest::OnePass(dfa) => dfa.get_nfa().group_info(),
+                CapturingRest::TwoPass(both) => both.backtracker.get_nfa().group_info(),
+                CapturingRest::General(regex) => regex.group_info(),
             },
-            Self::Anywhere(regex) => regex.captures_len(),
-        }
+            Self::Anywhere(regex) => regex.group_info(),
+        };
+        groups.all_group_len()
     }
 
     /// Calls `visit` for each match, until that fails.

@@ -100,6 +100,13 @@ fn a_value_that_is_too_long_for_backtracking_has_the_same_groups() {
     assert_like_plain_regex("^/p/(.*)/(.*)$", &[value]);
 }
 
+#[test]
+fn a_group_that_is_repeated_zero_times_keeps_its_number() {
+    for text in ["/(a){0}(a)", "^/(a){0}(a)", "^/(a){0}(a*)(a{200})"] {
+        assert_like_plain_regex(text, &["/a".to_owned()]);
+    }
+}
+
 proptest! {
     #[test]
     fn expressions_are_accepted_and_match_as_a_plain_regex(
