@@ -16,6 +16,7 @@ mod locations;
 mod pattern;
 mod request;
 mod route;
+mod rules;
 mod search;
 mod stream;
 mod syntax;
@@ -117,19 +118,19 @@ mod tests {
 
     #[test]
     fn the_work_for_rewrite_rules_is_linear() {
-        for (flag, is_in_location) in [("permanent", false), ("last", false), ("break", true)] {
+        for (open, flag, close) in [
+            ("", "permanent", ""),
+            ("", "last", ""),
+            ("", "", ""),
+            ("location / {", "break", "}"),
+            ("location / {", "last", "}"),
+        ] {
             let [one, two, three] = [20, 40, 60].map(|count| {
                 let rule = |it| format!("rewrite ^/old{it}/(.*)$ /new{it}/$1 {flag};");
                 let rules = String::from_iter((100..100 + count).map(rule));
-                let (outer, inner) = if is_in_location {
-                    ("", &*rules)
-                } else {
-                    (&*rules, "")
-                };
-                let location = format!("location / {{ {inner} proxy_pass http://127.0.0.1:1; }}");
-                work(&format!("server {{ {outer} {location} }}"))
+                work(&format!("server {{ root /srv; {open} {rules} {close} }}"))
             });
-            assert_eq!(three - two, two - one, "{flag}");
+            assert_eq!(three - two, two - one, "{open} {flag}");
         }
     }
 
@@ -148,13 +149,13 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(96))]
+        #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
         fn passing_over_failed_rules_changes_no_output(
             [server, location] in [script(), script()],
             slashes in "on|off",
-            end in "return 200 /;|return 301 /c;|deny all;",
+            end in "return 200 /;|return 301 /c;|deny all;|root /srv;|root /srv; try_files \\$uri /b;",
         ) {
             let text = format!(
                 "server {{ merge_slashes {slashes};\n{server}\
@@ -162,10 +163,10 @@ mod tests {
                  location / {{ {end} }} }}"
             );
             let [fast, plain] = [false, true].map(|repeats| {
-                search::REPEATS_RULES.set(repeats);
+                rules::SKIPS.set(!repeats);
                 let (inputs, options) = ([("a.conf", text.as_str())], Options::default());
                 let result = convert_nginx(&inputs, Environment::default(), &options, &|_| Ok(()));
-                result.map(|it| (it.yaml, it.findings)).unwrap()
+                result.ok().map(|it| (it.yaml, it.findings))
             });
             prop_assert_eq!(fast, plain, "{}", text);
         }

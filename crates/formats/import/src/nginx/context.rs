@@ -11,6 +11,7 @@ use super::grading::Grading;
 use super::input::Loader;
 use super::locations::Entry;
 use super::pattern::Regex;
+use super::rules::RuleList;
 use super::syntax::Directive;
 use super::tables::{self, Group};
 use crate::finding::{Finding, Impact};
@@ -24,6 +25,7 @@ const WORK_MAX: usize = 60_000_000;
 const WORK_PER_VALUE: usize = 8000;
 
 type Groups<'a> = Result<Rc<[Group<'a>]>, String>;
+type RuleLists<'a> = Rc<[RuleList<'a>]>;
 
 pub(super) struct Context<'a> {
     pub(super) loader: &'a Loader<'a>,
@@ -44,6 +46,8 @@ pub(super) struct Context<'a> {
     pub(super) table_values: usize,
     tables: HashMap<*const Directive, Groups<'a>>,
     regexes: HashMap<(String, bool), Result<Rc<Regex>, String>>,
+    /// By block and index file.
+    rule_lists: HashMap<(*const Directive, Option<String>), RuleLists<'a>>,
     pub(super) work: usize,
 }
 
@@ -63,6 +67,7 @@ impl<'a> Context<'a> {
             table_values: 0,
             tables: HashMap::new(),
             regexes: HashMap::new(),
+            rule_lists: HashMap::new(),
             work: 0,
         }
     }
@@ -92,6 +97,21 @@ impl<'a> Context<'a> {
             Ok(Rc::from(groups))
         };
         entry.or_insert_with(read).clone()
+    }
+
+    pub(super) fn rule_lists(
+        &mut self,
+        block: &'a Directive,
+        index_file: Option<&str>,
+    ) -> RuleLists<'a> {
+        let key = (std::ptr::from_ref(block), index_file.map(str::to_owned));
+        if let Some(lists) = self.rule_lists.get(&key) {
+            return lists.clone();
+        }
+        let lists = RuleList::all(block, index_file, &mut |it| self.regex(it, false).ok());
+        let lists: RuleLists<'a> = lists.into();
+        self.rule_lists.insert(key, lists.clone());
+        lists
     }
 
     pub(super) fn regex(&mut self, source: &str, ignores_case: bool) -> Result<Rc<Regex>, String> {

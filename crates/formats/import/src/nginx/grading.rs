@@ -5,11 +5,13 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
+use std::rc::Rc;
 
 use serde_json::{Value, json};
 
 use super::condition::{Region, Test};
 use super::directives::finding;
+use super::rules::Rule;
 use super::search::RulesId;
 use super::syntax::Directive;
 use crate::finding::Finding;
@@ -96,6 +98,30 @@ struct Uses<'a> {
     runs: [Vec<usize>; 2],
     /// The uses by rules that later runs pass over.
     repeats: Vec<Repeat>,
+    skips: Vec<Skips>,
+}
+
+/// Rules of one list that have failed in a run without being tested.
+struct Gap {
+    rules: Range<usize>,
+    run: usize,
+}
+
+/// The gaps of one list, for one kind of approximation.
+struct Gaps<'a> {
+    rules: Rc<[Rule<'a>]>,
+    all: Vec<Gap>,
+}
+
+/// The failures of a test in the gaps of one list.
+struct Skips {
+    gaps: Rc<[Gap]>,
+    /// The index of the test's rule.
+    rule: usize,
+    /// The number of gaps that have this rule.
+    count: usize,
+    /// Whether the run of one of them is guarded.
+    is_guarded: bool,
 }
 
 /// A use that counts for each run from `first_run` on that passes over the same list of rules.
@@ -115,6 +141,8 @@ pub(super) struct Grading<'a> {
     of_rule: Vec<(usize, bool)>,
     /// The last run that has passed over each list of rules.
     last_runs: HashMap<RulesId, usize>,
+    /// By the address of the list.
+    gaps: BTreeMap<(usize, Approximation), Gaps<'a>>,
     /// The conditions besides the path, and the route without its harmless fields.
     runs: Vec<(Vec<Test>, Value)>,
 }
@@ -127,19 +155,65 @@ impl<'a> Grading<'a> {
         operand: &str,
         outcome: bool,
     ) {
-        let entry = self
-            .tests
-            .entry((std::ptr::from_ref(at), kind, operand.to_owned()));
-        let index = *entry.or_insert_with(|| {
+        let index = self.index_of(at, kind, operand);
+        self.uses[index].runs[usize::from(outcome)].push(self.runs.len());
+        self.of_rule.push((index, outcome));
+    }
+
+    fn index_of(&mut self, at: &'a Directive, kind: Approximation, operand: &str) -> usize {
+        let key = (std::ptr::from_ref(at), kind, operand.to_owned());
+        *self.tests.entry(key).or_insert_with(|| {
             self.uses.push(Uses {
                 at,
                 runs: [Vec::new(), Vec::new()],
                 repeats: Vec::new(),
+                skips: Vec::new(),
             });
             self.uses.len() - 1
+        })
+    }
+
+    /// Records a failed test for each of `rules` in `range`.
+    pub(super) fn record_gap(
+        &mut self,
+        rules: &Rc<[Rule<'a>]>,
+        range: Range<usize>,
+        kind: Approximation,
+    ) {
+        let entry = self.gaps.entry((Rc::as_ptr(rules).addr(), kind));
+        let gaps = entry.or_insert_with(|| Gaps {
+            rules: Rc::clone(rules),
+            all: Vec::new(),
         });
-        self.uses[index].runs[usize::from(outcome)].push(self.runs.len());
-        self.of_rule.push((index, outcome));
+        gaps.all.push(Gap {
+            rules: range,
+            run: self.runs.len(),
+        });
+    }
+
+    /// Adds the gaps to the uses of their rules' tests.
+    fn count_gaps(&mut self, guarded: &[usize]) {
+        for ((_, kind), Gaps { rules, all }) in std::mem::take(&mut self.gaps) {
+            let gaps = Rc::<[Gap]>::from(all);
+            let counts = coverage(gaps.iter(), rules.len());
+            let of_guarded = gaps
+                .iter()
+                .filter(|it| guarded.binary_search(&it.run).is_ok());
+            let guarded_counts = coverage(of_guarded, rules.len());
+            for (index, rule) in rules.iter().enumerate().filter(|(at, _)| counts[*at] > 0) {
+                let operand = match (&kind, &rule.regex) {
+                    (Approximation::LineFeed, Some(regex)) => regex.text.as_str(),
+                    _ => "",
+                };
+                let test = self.index_of(rule.at, kind.clone(), operand);
+                self.uses[test].skips.push(Skips {
+                    gaps: Rc::clone(&gaps),
+                    rule: index,
+                    count: counts[index],
+                    is_guarded: guarded_counts[index] > 0,
+                });
+            }
+        }
     }
 
     pub(super) fn begin_rule(&mut self) {
@@ -187,17 +261,26 @@ impl<'a> Grading<'a> {
 
     fn decides(&self, key: &Key, uses: &Uses<'_>, guarded: &[usize]) -> bool {
         let (_, kind, operand) = key;
-        let ranges = [false, true].map(|outcome| self.runs_with(uses, outcome));
+        let mut ranges = [false, true].map(|outcome| self.runs_with(uses, outcome));
         // Every location is such a test, and applications that need it rarely guard any.
         if *kind == Approximation::MergedSlashes {
-            return ranges.iter().flatten().any(|range| {
-                let next = guarded.get(guarded.partition_point(|it| *it < range.start));
-                next.is_some_and(|it| range.contains(it))
-            });
+            return uses.skips.iter().any(|it| it.is_guarded)
+                || ranges.iter().flatten().any(|range| {
+                    let next = guarded.get(guarded.partition_point(|it| *it < range.start));
+                    next.is_some_and(|it| range.contains(it))
+                });
         }
         let count = |ranges: &[Range<usize>]| ranges.iter().map(Range::len).sum::<usize>();
-        if count(&ranges[0]) != count(&ranges[1]) {
+        let skipped = uses.skips.iter().map(|it| it.count).sum::<usize>();
+        if count(&ranges[0]) + skipped != count(&ranges[1]) {
             return true;
+        }
+        for skips in &uses.skips {
+            let gaps = skips
+                .gaps
+                .iter()
+                .filter(|it| it.rules.contains(&skips.rule));
+            ranges[0].extend(gaps.map(|it| it.run..it.run + 1));
         }
         let is_own = |test: &Test| matches!(test, Test::Part(_, all) if all[0].text == *operand);
         let [failed, passed] = ranges.map(|ranges| {
@@ -212,8 +295,9 @@ impl<'a> Grading<'a> {
     }
 
     /// Reports each test, and puts the routes that refuse requests before the host's own.
-    pub(super) fn finish(self, host: &mut Value, findings: &mut HashSet<Finding>) {
+    pub(super) fn finish(mut self, host: &mut Value, findings: &mut HashSet<Finding>) {
         let (mut refused, guarded) = (Vec::new(), self.guarded_runs());
+        self.count_gaps(&guarded);
         for (key, index) in &self.tests {
             let (uses, difference) = (&self.uses[*index], key.1.difference());
             let (impact, text) = match (self.decides(key, uses, &guarded), key.1.unusual_requests())
@@ -264,6 +348,21 @@ impl<'a> Grading<'a> {
             routes.splice(..0, all.map(route));
         }
     }
+}
+
+/// The number of gaps that have each of `length` rules.
+fn coverage<'g>(gaps: impl Iterator<Item = &'g Gap>, length: usize) -> Vec<usize> {
+    let (mut starts, mut ends) = (vec![0_usize; length + 1], vec![0_usize; length + 1]);
+    for gap in gaps {
+        starts[gap.rules.start] += 1;
+        ends[gap.rules.end] += 1;
+    }
+    let mut open = 0;
+    let counts = (0..length).map(|at| {
+        open = open + starts[at] - ends[at];
+        open
+    });
+    counts.collect()
 }
 
 fn essentials(value: &Value) -> Value {

@@ -164,14 +164,15 @@ impl<'s, 'a> Request<'s, 'a> {
         if let Paths::Regex(regex) = paths {
             self.approximate(Approximation::LineFeed, &regex.text, outcome);
         }
-        let scope = self.site.socket.scope(self.site.socket.default);
-        if [&scope, &self.state.scope]
-            .iter()
-            .any(|it| it.text("merge_slashes") == Some("off"))
-            && *paths != Paths::Prefix("/".into())
-        {
+        if self.keeps_slashes() && *paths != Paths::Prefix("/".into()) {
             self.approximate(Approximation::MergedSlashes, "", outcome);
         }
+    }
+
+    fn keeps_slashes(&self) -> bool {
+        let scope = self.site.socket.scope(self.site.socket.default);
+        let is_off = |it: &Scope<'_>| it.text("merge_slashes") == Some("off");
+        is_off(&scope) || is_off(&self.state.scope)
     }
 
     fn test(&mut self, test: &Test) -> Result<bool, String> {

@@ -4,12 +4,6 @@ use std::collections::BTreeMap;
 
 use super::condition::{Paths, Region, Test};
 
-#[cfg(test)]
-thread_local! {
-    /// Makes each run test all rules, as a reference for the runs that pass over some.
-    pub(super) static REPEATS_RULES: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
-}
-
 /// Orders sets of paths so that few must be tried to find those that cover another.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct PathsKey {
@@ -220,10 +214,6 @@ impl Search {
     /// Lets later runs start after the first `count` rules, if those fail in all of them. Returns
     /// whether they do.
     pub(super) fn pass_over(&mut self, rules: &Rules, count: usize) -> bool {
-        #[cfg(test)]
-        if REPEATS_RULES.get() {
-            return false;
-        }
         let is_final =
             matches!(self.steps[rules.position], Step::Rules(_, end) if self.is_final_from(end));
         if is_final {

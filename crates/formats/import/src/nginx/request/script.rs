@@ -5,10 +5,13 @@ use std::collections::BTreeMap;
 use proxy_config::{HostPort, PathText};
 use serde_json::json;
 
+use super::files::index::Index;
 use super::{Flow, Request, Route, respond};
 use crate::finding::Impact::Behavior;
 use crate::nginx::condition::Paths;
+use crate::nginx::grading::Approximation;
 use crate::nginx::pattern::escape;
+use crate::nginx::rules::may_skip;
 use crate::nginx::syntax::{Directive, SCRIPT};
 use crate::nginx::template::{Part, Template};
 use crate::value::without_defaults;
@@ -62,6 +65,9 @@ impl<'a> Request<'_, 'a> {
         block: &'a Directive,
         next: &mut usize,
     ) -> Result<Option<&'a Directive>, String> {
+        if may_skip() && !self.state.uri.start().is_empty() {
+            return self.find_rule_by_start(block, next);
+        }
         let (first, uri) = (*next - 1, self.state.uri.clone());
         let rules = self.search.enter_rules();
         *next = first + rules.failed;
@@ -76,10 +82,51 @@ impl<'a> Request<'_, 'a> {
             if self.is_match(&uri, rule.arg(0), false)? {
                 return Ok(Some(rule));
             }
-            if self.search.pass_over(&rules, *next - first) {
+            if may_skip() && self.search.pass_over(&rules, *next - first) {
                 self.cx.grading.keep_rule(rules.id);
             }
         }
+        Ok(None)
+    }
+
+    /// Like [`Self::find_rule`], for a path whose start is known. That alone fails most rules.
+    fn find_rule_by_start(
+        &mut self,
+        block: &'a Directive,
+        next: &mut usize,
+    ) -> Result<Option<&'a Directive>, String> {
+        let uri = self.state.uri.clone();
+        // The tests of a fixed text are exact.
+        let is_graded = uri.as_text().is_none();
+        let index = self.state.index.as_ref();
+        let index = index.filter(|it| is_graded && it.path() == uri);
+        let lists = self.cx.rule_lists(block, index.map(Index::name));
+        let list = &lists[lists.partition_point(|it| it.first < *next) - 1];
+        let mut untested = *next - 1 - list.first;
+        let mut candidates = list.candidates(uri.start(), untested);
+        candidates.push(list.rules.len());
+        for candidate in candidates {
+            if untested < candidate {
+                self.clear_groups();
+                let slashes = self.keeps_slashes().then_some(Approximation::MergedSlashes);
+                let kinds = [Approximation::LineFeed].into_iter().chain(slashes);
+                for kind in kinds.filter(|_| is_graded) {
+                    self.cx
+                        .grading
+                        .record_gap(&list.rules, untested..candidate, kind);
+                }
+            }
+            let Some(rule) = list.rules.get(candidate) else {
+                break;
+            };
+            untested = candidate + 1;
+            self.at = rule.at;
+            if self.is_match(&uri, rule.at.arg(0), false)? {
+                *next = list.first + untested;
+                return Ok(Some(rule.at));
+            }
+        }
+        *next = list.first + list.rules.len();
         Ok(None)
     }
 

@@ -22,6 +22,10 @@ pub(in crate::nginx::request) struct Index {
 }
 
 impl Index {
+    pub(in crate::nginx::request) fn name(&self) -> &str {
+        &self.name
+    }
+
     pub(in crate::nginx::request) fn path(&self) -> Template {
         self.directory.then(&self.name.as_str().into())
     }
