@@ -2,7 +2,6 @@
 
 import contextlib
 import http.client
-import pathlib
 import re
 import secrets
 import subprocess
@@ -16,7 +15,7 @@ from ..process import BenchError, Process, free_port
 from ..run import Run
 from ..signer import Signer
 from ..table import OURS, Figure, Section
-from .meter import Meter
+from .meter import Meter, Work, alternate
 from .provider import CLIENT_ID, Provider
 
 PLAIN = "no filter"
@@ -49,7 +48,7 @@ def measure_jwt(run: Run) -> Section:
         for count, groups in TOKENS:
             tokens = [signer.sign({**it, "iss": features.ISSUER, "aud": "api"}) for it in _users(count, groups)]
             values = [f"Bearer {token}" for token in tokens]
-            found = {name: _micros(run, servers.folder, it, "Authorization", values) for name, it in running.items()}
+            found = alternate({name: _load(run, it, "Authorization", values) for name, it in running.items()})
             figures.append(Figure(f"{count:,} tokens of {len(tokens[0]) / 1000:.1f} kB", "µs", found))
     return Section("`jwt`: a request", ["Envoy"], figures)
 
@@ -68,8 +67,8 @@ def measure_oidc(run: Run) -> Section:
         for count, groups in SESSIONS:
             with contextlib.closing(http.client.HTTPConnection("127.0.0.1", filtered[1], timeout=30)) as proxy:
                 cookies = [provider.sign_in(proxy, user) for user in _users(count, groups)]
-            found = {OURS: _micros(run, folder, filtered, "Cookie", cookies),
-                     PLAIN: _micros(run, folder, plain, "Accept", ["*/*"])}
+            found = alternate({OURS: _load(run, filtered, "Cookie", cookies),
+                               PLAIN: _load(run, plain, "Accept", ["*/*"])})
             figures.append(Figure(f"{count:,} sessions of {len(cookies[0]) / 1000:.1f} kB", "µs", found))
     return Section("`oidc`: a request", [PLAIN], figures)
 
@@ -88,8 +87,9 @@ def _start_skein(run: Run, servers: Servers, feature: Feature) -> tuple[Process,
     return process, port
 
 
-def _micros(run: Run, folder: pathlib.Path, proxy: tuple[Process, int], header: str, values: Sequence[str]) -> float:
-    (process, port), script, lines = proxy, folder / "users.lua", folder / "users.txt"
+def _load(run: Run, proxy: tuple[Process, int], header: str, values: Sequence[str]) -> tuple[Meter, Work]:
+    (process, port), folder = proxy, run.folder("users")
+    script, lines = folder / "users.lua", folder / f"{port}.txt"
     script.write_text(SCRIPT)
     lines.write_text("\n".join(values))
     load = partial(_wrk, run, "-s", script, f"http://127.0.0.1:{port}/", "--", header, lines)
@@ -97,7 +97,7 @@ def _micros(run: Run, folder: pathlib.Path, proxy: tuple[Process, int], header: 
     # Nearly every value has then been seen, even on a slow machine.
     while sent < 4 * len(values):
         sent += load()
-    return meter.micros(load)
+    return meter, load
 
 
 def _wrk(run: Run, *arguments: object) -> int:

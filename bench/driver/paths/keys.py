@@ -16,7 +16,7 @@ from ..process import BenchError
 from ..run import Run
 from ..services import Node, _mesh
 from ..table import OURS, Figure, Section
-from .meter import Meter, Work, repeat, request
+from .meter import Meter, Work, alternate, repeat, request
 
 CLIENT_PORT, AGENT = "client port", "on an agent"
 PASSWORD = "a password for the benchmark"
@@ -32,13 +32,13 @@ class Shell:
         self.process, self.url = process, url
 
     def gets(self, path: str, headers: dict[str, str]) -> Work:
-        """Enough GETs for about a second."""
+        """Enough GETs for about half a second."""
         count = 1
         while True:
             started = time.monotonic()
             self._get(path, headers, count)
-            if (seconds := time.monotonic() - started) > 0.25 and count > 1:
-                return partial(self._get, path, headers, math.ceil(count / seconds))
+            if (seconds := time.monotonic() - started) > 0.1 and count > 1:
+                return partial(self._get, path, headers, math.ceil(count / seconds / 2))
             count *= 4
 
     def _get(self, path: str, headers: dict[str, str], count: int) -> int:
@@ -72,11 +72,11 @@ def measure(run: Run) -> Section:
                       (f"{name}, not modified", f"{keys}/", {"if-none-match": headers["etag"]})]
         for name, path, condition in reads:
             run.say(f"keys: {name}")
-            figures.append(Figure(name, "µs", {
-                CLIENT_PORT: one.micros(direct.gets(path, LOGIN | condition)),
-                AGENT: both.micros(remote.gets(path, condition)),
-                OURS: one.micros(own.gets(path, condition)),
-            }))
+            figures.append(Figure(name, "µs", alternate({
+                CLIENT_PORT: (one, direct.gets(path, LOGIN | condition)),
+                AGENT: (both, remote.gets(path, condition)),
+                OURS: (one, own.gets(path, condition)),
+            })))
 
         def get_once() -> None:
             with contextlib.closing(member.connect(2379)) as connection:

@@ -33,17 +33,26 @@ class Meter:
         work()
         return self._used() - before - self.idle_share * (time.monotonic() - started)
 
+    def round(self, work: Work) -> float:
+        """The mean of the operations, in microseconds."""
+        counts: list[int] = []
+        return 1e6 * self.seconds(lambda: counts.append(work())) / counts[0]
+
     def micros(self, work: Work) -> float:
-        """The median of the rounds' means, after one round of warm-up."""
-        counts = [work()]
-        rounds = [self.seconds(lambda: counts.append(work())) / counts[-1] for _ in range(self.rounds)]
-        return 1e6 * statistics.median(rounds)
+        return alternate({"": (self, work)})[""]
 
     def _used(self) -> float:
         for process in self.processes:
             process.check()
         # Linux's id of a process's CPU clock, as from clock_getcpuclockid(3). The ticks in /proc are too coarse.
         return sum(time.clock_gettime(~process.pid << 3 | 2) for process in self.processes)
+
+
+def alternate(sides: Mapping[str, tuple[Meter, Work]]) -> dict[str, float]:
+    """Each side's median round, after one of warm-up. They take turns, so that other load affects them alike."""
+    count = 1 + max(meter.rounds for meter, _ in sides.values())
+    rounds = [{name: meter.round(work) for name, (meter, work) in sides.items()} for _ in range(count)]
+    return {name: statistics.median(it[name] for it in rounds[1:]) for name in sides}
 
 
 def repeat(count: int, operation: Callable[[], object]) -> Work:

@@ -12,7 +12,7 @@ from ..cost.servers import Servers, _wait_until_listening
 from ..process import Process
 from ..run import Run
 from ..table import OURS, Figure, Section
-from .meter import Meter, apply, repeat, request
+from .meter import Meter, alternate, apply, repeat, request
 
 NO_POLICY = "no policy"
 # A mesh that `skein init` makes starts with this.
@@ -25,16 +25,17 @@ ROUND_PUTS = 20_000
 
 def measure_puts(run: Run) -> Section:
     """256 bytes, 64 at a time, on a single server."""
-    figures = [Figure(f"among {keys:,} keys", "µs", {}) for keys in KEYS]
-    for name in (OURS, NO_POLICY):
-        with Servers(run.folder("puts"), proxies.Job()) as servers:
-            node, process = servers.node(run.tools.skein, ())
-            if name == OURS:
-                apply(node, POLICY)
-            meter = Meter(run, process)
-            for figure, keys in zip(figures, KEYS, strict=True):
-                _put(node.clients[0], keys, VERSIONS * keys)
-                figure.values[name] = meter.micros(partial(_put, node.clients[0], keys, ROUND_PUTS))
+    figures = []
+    with Servers(run.folder("puts"), proxies.Job()) as servers:
+        nodes = {name: servers.node(run.tools.skein, ()) for name in (OURS, NO_POLICY)}
+        apply(nodes[OURS][0], POLICY)
+        meters = {name: Meter(run, process) for name, (_, process) in nodes.items()}
+        for keys in KEYS:
+            puts = {name: partial(_put, node.clients[0], keys) for name, (node, _) in nodes.items()}
+            for put in puts.values():
+                put(VERSIONS * keys)
+            found = alternate({name: (meters[name], partial(put, ROUND_PUTS)) for name, put in puts.items()})
+            figures.append(Figure(f"among {keys:,} keys", "µs", found))
     return Section("a put with the KeyPolicy `all-keys`", [NO_POLICY], figures)
 
 

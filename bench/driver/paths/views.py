@@ -61,7 +61,7 @@ def _views(run: Run, clusters: int) -> dict[str, float]:
         for view in VIEWS:
             path = "/ui/api/" + view.format(port=node.proxy_port, old=old, new=new)
             name = view.partition("?")[0] if "{" in view else view
-            found[name] = meter.micros(repeat(5, partial(request, admin, path)))
+            found[name] = meter.micros(repeat(20, partial(request, admin, path)))
     return found
 
 
@@ -87,4 +87,10 @@ def _commands(run: Run, clusters: int) -> dict[str, float]:
             # `doctor` exits with 1 when it finds a problem.
             if done.returncode > 1 or "c1" not in done.stdout:
                 raise BenchError(f"skein {name}: {done.stdout}{done.stderr}")
-        return {f"skein {name}": meter.micros(repeat(5, partial(command, name))) for name in ("endpoints", "doctor")}
+
+        def with_new_reports(name: str) -> float:
+            view = json.loads(dashboard._get(node.admins[0], "/ui/api/overview"))
+            time.sleep(view["origin"]["refresh_ms"] / 1000)
+            return 1e6 * meter.seconds(partial(command, name))
+        return {f"skein {name}": statistics.median(with_new_reports(name) for _ in range(run.rounds))
+                for name in ("endpoints", "doctor")}
