@@ -34,22 +34,16 @@ pub(super) fn validate_links(
     };
     // A Secret can make an unchanged Settings too large.
     let mut changed_secret = None;
-    for dependency in resource.spec.references(resource.namespace()) {
-        // The applied resources are consistent, so a link between two unchanged ones holds.
-        if !is_changed && !changes.contains(&dependency.target) {
-            continue;
-        }
-        let only_target_changed = !is_changed;
-        if only_target_changed && dependency.target.kind == Kind::Secret {
+    let mut dependencies = resource.spec.references(resource.namespace());
+    // The applied resources are consistent, so a link between two unchanged ones holds.
+    dependencies.retain(|it| is_changed || changes.contains(&it.target));
+    for dependency in dependencies {
+        if !is_changed && dependency.target.kind == Kind::Secret {
             changed_secret = Some(dependency.target.clone());
         }
-        let culprit = if only_target_changed {
-            &dependency.target
-        } else {
-            &id
-        };
+        let culprit = if is_changed { &id } else { &dependency.target };
         let Some(target) = linked.applied.resolve(&dependency.target) else {
-            let text = not_found(linked, resource, &dependency, only_target_changed);
+            let text = not_found(linked, resource, &dependency, !is_changed);
             let diagnostic = Diagnostic {
                 is_unresolved: true,
                 ..resource.diagnostic(&dependency.path, &text)
