@@ -122,6 +122,9 @@ fn any_service(namespace: &str) -> Caller {
     })
 }
 
+/// The Services that are in the same Segments before and after, by namespace.
+type MemberClass = BTreeMap<Arc<str>, Vec<Caller>>;
+
 /// What the rules of one Service distinguish.
 #[derive(Default)]
 struct Examples<'a> {
@@ -155,11 +158,23 @@ impl<'a> Examples<'a> {
         }
     }
 
-    /// Adds one of each class that no rule names, because a named one may have had access already.
-    fn add_members(&mut self, classes: &[Vec<Caller>]) {
+    /// Adds the members of each class that the rules may treat differently from those that they
+    /// name: one for each namespace that a rule names, and one for all other namespaces.
+    fn add_members(&mut self, classes: &[MemberClass]) {
+        let named = BTreeSet::from_iter(self.callers.iter().filter_map(|it| match it {
+            Caller::Service(it) if &*it.name == "*" => Some(it.namespace.clone()),
+            _ => None,
+        }));
         for class in classes {
-            let unnamed = class.iter().rfind(|it| !self.callers.contains(*it));
-            self.callers.extend(unnamed.cloned());
+            let unnamed = |members: &[Caller]| {
+                let found = members.iter().rfind(|it| !self.callers.contains(*it));
+                found.cloned()
+            };
+            let mut others = class.iter().rev().filter(|(it, _)| !named.contains(*it));
+            let other = others.find_map(|(_, members)| unnamed(members));
+            let of_named = named.iter().filter_map(|it| unnamed(class.get(it)?));
+            let found = Vec::from_iter(of_named.chain(other));
+            self.callers.extend(found);
         }
     }
 
@@ -207,8 +222,7 @@ impl<'a> Examples<'a> {
 struct Policies {
     old: Policy,
     new: Policy,
-    /// The callers with each combination of Segments before and after.
-    members: Vec<Vec<Caller>>,
+    members: Vec<MemberClass>,
     /// The addresses of the caller's node and the instance's that Segments distinguish.
     addresses: Vec<[IpAddr; 2]>,
 }
@@ -340,7 +354,7 @@ fn segment_members(
     [before, after]: [&ConfigSet; 2],
     changed: &[ResourceId],
     [old, new]: [&Policy; 2],
-) -> Vec<Vec<Caller>> {
+) -> Vec<MemberClass> {
     if old.segments().is_empty() && new.segments().is_empty() {
         return Vec::new();
     }
@@ -357,7 +371,8 @@ fn segment_members(
             class.extend(segments.map(|it| it.selects_written(&id.name.namespace, labels)));
         }
         if class.contains(&true) {
-            let known: &mut Vec<_> = members.entry(class).or_default();
+            let known: &mut MemberClass = members.entry(class).or_default();
+            let known = known.entry(id.name.namespace.clone()).or_default();
             known.push(Caller::Service(id.name));
         }
     }

@@ -108,6 +108,31 @@ fn allowed_calls(set: &ConfigSet) -> BTreeSet<(&'static str, &'static str)> {
     pairs.into_iter().flatten().filter(is_allowed).collect()
 }
 
+#[test]
+fn a_segment_member_that_gains_access_is_reported_whatever_its_namespace() {
+    let config = |rules: &str| {
+        let services = ["a, name: web", "default, name: db", "z, name: job"];
+        let services =
+            services.map(|it| format!("{{kind: Service, namespace: {it}, labels: {{tier: pci}}}}"));
+        let segment = "namespaces: [a, default, z], service_labels: {tier: pci}";
+        parse(services.into_iter().chain([
+            format!("{{kind: Segment, name: pci, {segment}}}"),
+            format!("{{kind: Authorization, name: db, service: db, {rules}}}"),
+        ]))
+    };
+    for (before, after) in [
+        ("allow: [{from: ['z/*']}]", "allow: [{from: ['z/*', '*']}]"),
+        (
+            "allow: [{from: ['*']}], deny: [{from: ['a/*']}]",
+            "allow: [{from: ['*']}]",
+        ),
+    ] {
+        let rows = opened(&config(before), &config(after));
+        let is_reported = rows.iter().any(|it| &*it.resource.name.name == "db");
+        assert!(is_reported, "{before} to {after}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
