@@ -7,6 +7,10 @@ use proxy_config::filter::compress::Encoding;
 
 use super::error::FileError;
 
+/// The most that a name allocates in advance. A path can be mostly slashes, which its name drops, and
+/// the cache limits only the length of the names that it keeps.
+const RESERVED_BYTES_MAX: usize = 256;
+
 /// A decoded path below a root. It starts with a slash, and has no `..` or NUL. Only that of a
 /// [`Probe`] may be hidden.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -21,7 +25,7 @@ impl FileName {
         if !matches!(*method, Method::GET | Method::HEAD) {
             return Err(FileError::Method);
         }
-        let mut name = Vec::with_capacity(path.len() + 1);
+        let mut name = Vec::with_capacity(RESERVED_BYTES_MAX.min(path.len() + 1));
         name.push(b'/');
         for segment in path.split('/').filter(|it| !it.is_empty()) {
             let start = name.len();
@@ -122,6 +126,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn empty_segments_take_no_memory() {
+        let path = format!("/a{}b", "/".repeat(60_000));
+        let name = FileName::of_request(&Method::GET, &path).unwrap();
+        assert_eq!(name.path(), Some(b"/a/b".as_slice()));
+        assert!(name.0.unwrap().capacity() <= RESERVED_BYTES_MAX);
+    }
 
     proptest! {
         #[test]
