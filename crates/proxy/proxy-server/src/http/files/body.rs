@@ -69,7 +69,9 @@ impl BodySource for FileBody<'_> {
         Ok(match self.chunk.len() {
             0 if self.unread.is_empty() => Step::End,
             0 => Step::Pending,
-            count => Step::Data(count),
+            // A cached file can be longer. Each step restarts the idle timeout, and bounds what a
+            // filter holds.
+            count => Step::Data(count.min(CHUNK_BYTES as usize)),
         })
     }
 
@@ -105,5 +107,22 @@ impl BodySource for FileBody<'_> {
 
     fn take_trailers(&mut self) -> Option<HeaderList> {
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cached_file_is_sent_in_chunks() {
+        let all = Bytes::from_iter((0..300_000_u32).map(|it| (it % 251) as u8));
+        let content = Content::Read(all.clone());
+        let (mut body, mut sent) = (FileBody::new(&content, 7..290_000), Vec::new());
+        while let Ok(Step::Data(count)) = body.step() {
+            assert!(count as u64 <= CHUNK_BYTES && !body.is_finished());
+            sent.extend_from_slice(&body.take(count));
+        }
+        assert!(body.is_finished() && sent[..] == all[7..290_000]);
     }
 }
