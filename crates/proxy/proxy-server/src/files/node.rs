@@ -165,6 +165,11 @@ impl NodeFiles {
         })
     }
 
+    /// Without a `--files-root`, no route may make the node touch the disk.
+    pub(super) fn is_enabled(&self) -> bool {
+        !self.allowed.directories.is_empty()
+    }
+
     /// Must precede the first request under `config`.
     pub(crate) fn apply(&self, config: &CompiledConfig) {
         *self.keys.lock() = Arc::new(KeyFiles::new(config));
@@ -267,7 +272,7 @@ impl NodeFiles {
         limit: Duration,
         job: impl FnOnce(Root) -> Result<T, FileError> + Send + 'static,
     ) -> Result<T, FileError> {
-        if self.allowed.directories.is_empty() {
+        if !self.is_enabled() {
             return Err(FileError::RootForbidden);
         }
         let (root, scope) = (files.root.clone(), files.scope.clone());

@@ -127,7 +127,8 @@ impl Revalidator {
             })
         });
         let mut batch = self.batch.borrow_mut();
-        if hits >= HITS_MIN && batch.as_ref().is_none_or(JoinHandle::is_finished) {
+        let is_idle = batch.as_ref().is_none_or(JoinHandle::is_finished);
+        if hits >= HITS_MIN && is_idle && self.node.is_enabled() {
             let (node, files, lookups) = (self.node.clone(), self.files.clone(), active.clone());
             let (queue, limit) = (node.queue(&files.root), PERIOD.min(TIME_PER_HIT * hits));
             let job = move || {

@@ -311,3 +311,13 @@ async fn a_stalled_root_extends_nothing_and_delays_no_other() {
     disk.set(0).unwrap();
     assert!(join_batch(&cache).await);
 }
+
+#[tokio::test]
+async fn a_node_without_a_files_root_runs_no_batch() {
+    let mut site = Site::new("");
+    site.node = NodeFiles::new(Vec::new(), None, 100);
+    let began = Instant::now();
+    let mut cache = site.busy_cache(&["/a"], began).await;
+    assert!(site.hits(&mut cache, "/a", began + PERIOD));
+    assert!(!join_batch(&cache).await);
+}
