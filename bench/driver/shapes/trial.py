@@ -3,7 +3,6 @@
 import dataclasses
 import itertools
 import pathlib
-import statistics
 import time
 from collections.abc import Callable
 
@@ -24,7 +23,7 @@ QUIET_MS_MAX = 150
 
 @dataclasses.dataclass
 class Cost:
-    """The median work of an operation, and the peaks of memory. A node's is above that of the empty node."""
+    """The work of an operation, and the peaks of memory. A node's is above that of the empty node."""
 
     command: float
     command_mib: float
@@ -84,7 +83,7 @@ class Trial:
         return Cost(self.meter.command_work([run], lambda: command, VALIDATE), run.peak_mib)
 
     def apply(self, name: str, documents: Callable[[], list[Document]], rounds: int) -> Cost:
-        """Each round is followed by an idle one. The median of those gives the rate of the work to subtract."""
+        """Each round is followed by an idle one. Periodic tasks only ever add work, so the least of each counts."""
 
         def prepare() -> list[object]:
             self.path.write_text(text(documents()))
@@ -104,11 +103,11 @@ class Trial:
             time.sleep(self.meter.settle_seconds)
             seconds = time.monotonic() - ended
             idle_rates.append(self.meter.lap(self.process, "idle") / seconds)
-        idle_rate = statistics.median(idle_rates)
+        idle_rate = min(idle_rates)
         cost = Cost(
             command=self.meter.command_work(runs, prepare, name),
             command_mib=max(run.peak_mib for run in runs),
-            node=max(0, statistics.median(work - idle_rate * seconds for work, seconds in laps)),
+            node=max(0, min(work - idle_rate * seconds for work, seconds in laps)),
             node_mib=peak - self.empty_mib,
         )
         # The command's own run may still be on its way to the proxy.
