@@ -16,9 +16,8 @@ thread_local! {
 /// Whether runs may skip rules. Tests compare them with runs that do not.
 pub(super) fn may_skip() -> bool {
     #[cfg(test)]
-    if !SKIPS.get() {
-        return false;
-    }
+    return SKIPS.get();
+    #[cfg(not(test))]
     true
 }
 
