@@ -1,6 +1,7 @@
 //! Follows the calls to each start of a command, and judges the start that is a deploy.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use mesh_report::report::LATENCY_BOUNDS_MICROS;
@@ -18,6 +19,8 @@ const ASK_AFTER_MS: u64 = 1000;
 const SUCCESSES_MIN: u64 = 3;
 /// How long the lack of any call extends a trial. Not every call can be diverted.
 const STARVED_EXTENSION_MS: u64 = 15_000;
+/// How long a rejection waits for the counters of the other instances.
+const CONTROL_WAIT_MS: u64 = 5000;
 
 /// The calls to the running command, and to the one before it.
 pub(super) struct Trial {
@@ -32,11 +35,43 @@ pub(super) struct Trial {
     /// The last counters of the Service's other instances, by id.
     others: BTreeMap<String, CallCounts>,
     control: Control,
+    reports: Reports,
     /// The successful calls that it asks for, because sticky sessions or zones keep them elsewhere.
     pub(super) wanted_calls: u64,
     is_rejected: bool,
     /// It replaces a rejected release, and has the baseline of that one.
     is_fallback: bool,
+}
+
+/// When the counters of the Service's instances have arrived. They come from `skein restart`, and
+/// are late on a busy machine.
+#[derive(Default)]
+struct Reports {
+    latest: BTreeMap<String, CallCounts>,
+    /// The arrivals of the first and of the latest.
+    arrivals_ms: Option<RangeInclusive<u64>>,
+    /// When the release first seemed to have failed.
+    doubted_ms: Option<u64>,
+}
+
+impl Reports {
+    fn record(&mut self, calls: &BTreeMap<String, CallCounts>, now_ms: u64) {
+        if !calls.is_empty() && *calls != self.latest {
+            self.latest.clone_from(calls);
+            let first = self.arrivals_ms.as_ref().map_or(now_ms, |it| *it.start());
+            self.arrivals_ms = Some(first..=now_ms);
+        }
+    }
+
+    /// Whether they would show a shared outage by now: they are newer than the doubt, and cover
+    /// half of the time since `listed_ms`.
+    fn allow_rejection(&mut self, listed_ms: u64, now_ms: u64) -> bool {
+        let doubted_ms = *self.doubted_ms.get_or_insert(now_ms);
+        let suffice = |it: &RangeInclusive<u64>| {
+            *it.end() > doubted_ms && 2 * (it.end() - it.start()) >= now_ms - listed_ms
+        };
+        self.arrivals_ms.as_ref().is_some_and(suffice) || now_ms >= doubted_ms + CONTROL_WAIT_MS
+    }
 }
 
 impl Trial {
@@ -49,6 +84,7 @@ impl Trial {
             before: None,
             others: BTreeMap::new(),
             control: Control::default(),
+            reports: Reports::default(),
             wanted_calls: 0,
             is_rejected: false,
             is_fallback: false,
@@ -82,6 +118,7 @@ impl Trial {
             return false;
         };
         let mut others = settings.service_calls();
+        self.reports.record(&others, now_ms);
         others.remove(&*instance.id());
         self.add_control(others);
         let mut end_ms = listed_ms.saturating_add(millis(time));
@@ -89,7 +126,10 @@ impl Trial {
         if is_busy && reading.finished + reading.begun + reading.waiting == 0 {
             end_ms = end_ms.saturating_add(STARVED_EXTENSION_MS);
         }
-        let verdict = self.judge(end_ms);
+        let mut verdict = self.judge(end_ms);
+        if self.is_rejected && !self.reports.allow_rejection(listed_ms, now_ms) {
+            (verdict, self.is_rejected) = (None, false);
+        }
         if is_busy && verdict.is_none() && now_ms >= listed_ms + ASK_AFTER_MS {
             let successes = (reading.responses + reading.begun).saturating_sub(reading.errors);
             self.wanted_calls = SUCCESSES_MIN.saturating_sub(successes);
@@ -189,6 +229,30 @@ mod tests {
     fn a_previous_release_that_fails_too_is_the_next_baseline() {
         let fallback = serve(after_rejection(), 100);
         assert!(passes(&mut serve(fallback.next(), 100)));
+    }
+
+    /// When a release that is doubted from 3 s on is rejected, if counters arrive at these times.
+    fn rejected_at(arrivals_ms: &[u64]) -> u64 {
+        let mut reports = Reports::default();
+        let is_rejected = |now_ms: &u64| {
+            if arrivals_ms.contains(now_ms) {
+                let counts = CallCounts {
+                    started: *now_ms,
+                    ..CallCounts::default()
+                };
+                reports.record(&[("other".to_owned(), counts)].into(), *now_ms);
+            }
+            *now_ms >= 3000 && reports.allow_rejection(0, *now_ms)
+        };
+        (0..20_000).step_by(100).find(is_rejected).unwrap()
+    }
+
+    #[test]
+    fn a_rejection_waits_for_late_counters_but_not_for_ever() {
+        assert_eq!(rejected_at(&[300, 2900, 3200]), 3200);
+        assert_eq!(rejected_at(&[300, 5000]), 5000);
+        assert_eq!(rejected_at(&[2500, 3500, 5500]), 5500);
+        assert_eq!(rejected_at(&[]), 3000 + CONTROL_WAIT_MS);
     }
 
     #[test]
