@@ -89,9 +89,9 @@ def filled(disk: Path, free_bytes: int = 0) -> Iterator[None]:
     with (disk / "filler").open("wb") as filler:
 
         def fill() -> bool:
-            # The node may write between the measurement and the allocation.
-            if (excess := shutil.disk_usage(disk).free - free_bytes) > 0:
-                os.posix_fallocate(filler.fileno(), os.fstat(filler.fileno()).st_size, excess)
+            # An allocation fails as a whole if the node writes meanwhile, so each must be short.
+            while (excess := shutil.disk_usage(disk).free - free_bytes) > 0:
+                os.posix_fallocate(filler.fileno(), os.fstat(filler.fileno()).st_size, min(excess, FILLER_BYTES))
             return True
 
         until(f"{disk} is filled", fill)
