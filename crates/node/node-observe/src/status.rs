@@ -12,7 +12,7 @@ pub mod metrics;
 pub mod problems;
 mod process;
 pub mod publish;
-mod revision_clock;
+pub(crate) mod revision_clock;
 pub mod symptoms;
 mod voters;
 

@@ -24,6 +24,7 @@ use proxy_secrets::certificate_names;
 use proxy_syntax::Diagnostic;
 
 use crate::status::metadata::explanation;
+use crate::status::revision_clock::STALE_AFTER;
 use crate::views::context::{Context, ViewSources};
 use crate::views::{certificates, history, rollouts, settings};
 
@@ -240,6 +241,13 @@ pub(super) fn uncovered_domains(context: &Context) -> Vec<Refusal> {
     warnings.iter().map(diagnosed).collect()
 }
 
+/// Whether a node's stale config is a problem. A restarted agent is STALE until a server has
+/// confirmed the config on its disk, and gossip has spread that.
+fn lags(node: &v1::NodeStatus, now_ms: u64) -> bool {
+    let is_recent = (now_ms / 1000).saturating_sub(node.since) <= STALE_AFTER.as_secs();
+    node.state() == v1::ConfigState::Stale && !(node.role() == v1::Role::Agent && is_recent)
+}
+
 /// The facts that the status has.
 pub(super) fn known_nodes(context: &Context, services: &Catalog) -> Vec<NodeFacts> {
     let hosts = services.service_ports();
@@ -266,7 +274,7 @@ pub(super) fn known_nodes(context: &Context, services: &Catalog) -> Vec<NodeFact
                 .and_then(|it| parse_client_address(&it.client))
                 .is_some_and(|it| it.host().is_loopback()),
             is_unseen: node.state() == v1::ConfigState::Unspecified,
-            is_stale: node.state() == v1::ConfigState::Stale,
+            is_stale: lags(node, context.origin.time_ms),
             voter: (voter.and_then(|index| context.voters.get(index).cloned())).unwrap_or_default(),
             refusals: refused.chain(listeners).collect(),
             config_warnings: (node.warnings.iter())
@@ -322,6 +330,20 @@ fn add_measurements(nodes: &mut [NodeFacts], measured: &Measurements) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_agent_may_be_stale_for_a_moment() {
+        let stale = |role: v1::Role, since| v1::NodeStatus {
+            role: role.into(),
+            state: v1::ConfigState::Stale.into(),
+            since,
+            ..v1::NodeStatus::default()
+        };
+        assert!(!lags(&stale(v1::Role::Agent, 100), 102_900));
+        assert!(lags(&stale(v1::Role::Agent, 100), 103_000));
+        assert!(lags(&stale(v1::Role::Agent, 0), 100_000));
+        assert!(lags(&stale(v1::Role::Follower, 100), 100_000));
+    }
 
     #[test]
     fn a_node_that_returns_during_a_survey_was_down_and_a_silent_one_was_not() {
