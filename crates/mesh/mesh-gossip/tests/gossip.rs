@@ -494,17 +494,27 @@ async fn a_node_may_be_among_its_own_seeds_and_seeds_may_come_later() {
     let free = std::net::UdpSocket::bind("127.0.1.1:0").unwrap();
     let later = free.local_addr().unwrap();
     drop(free);
-    let local = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let bind = local.local_addr().unwrap();
-    drop(local);
-    let mut a = config(1, &[]);
-    a.bind = bind;
-    a.seeds = vec![
-        format!("localhost:{}", bind.port()),
-        bind.to_string(),
-        later.to_string(),
-    ];
-    let a = Gossip::start(a).unwrap();
+    // `localhost` needs 127.0.0.1, where another test may take the port before the node binds it.
+    let start = || {
+        let local = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let bind = local.local_addr().unwrap();
+        drop(local);
+        let mut a = config(1, &[]);
+        a.bind = bind;
+        a.seeds = vec![
+            format!("localhost:{}", bind.port()),
+            bind.to_string(),
+            later.to_string(),
+        ];
+        Gossip::start(a)
+    };
+    let a = loop {
+        match start() {
+            Err(StartError::Bind { source, .. })
+                if source.kind() == std::io::ErrorKind::AddrInUse => {}
+            result => break result.unwrap(),
+        }
+    };
     until_count("datagrams sent to absent seeds", || a.counters().sent(), 1).await;
     let b = Gossip::start(GossipConfig {
         bind: later,
