@@ -43,7 +43,7 @@ impl Renderings {
         if bytes < JSON_OFFLOAD_BYTES {
             return work();
         }
-        let (_memory, renderings) = (HeldMemory::charge(bytes), self.clone());
+        let (memory, renderings) = (HeldMemory::charge(bytes), self.clone());
         // A task, because a stream whose client does not read is not polled, and would keep the
         // permit. Dropping the set cancels it.
         let mut task = JoinSet::new();
@@ -51,7 +51,8 @@ impl Renderings {
             let _permit = renderings.admit(bytes).await;
             work()
         });
-        let done = task.join_next().await.expect("the set has a task");
+        let done = Box::pin(memory.during(task.join_next())).await;
+        let done = done.expect("the set has a task");
         done.map_err(|error| Status::internal(format!("skein: {error}")))?
     }
 }

@@ -3,7 +3,9 @@
 //! Unlike a backlog, this is no sign that the client has stalled. When the port's total is too
 //! high, the budget evicts the client that has the most.
 
-use super::{CONNECTION, ConnectionBudget};
+use std::pin::pin;
+
+use super::{CONNECTION, ConnectionBudget, SWEEP_INTERVAL};
 
 /// Counts bytes towards a connection until it is dropped.
 #[derive(Debug)]
@@ -24,6 +26,20 @@ impl HeldMemory {
         let bytes = bytes.min(most);
         let connection = connection.inspect(|it| it.add_held(bytes));
         Self { bytes, connection }
+    }
+
+    /// Awaits the server's own `work` on these bytes. The client cannot read them meanwhile, so it
+    /// does not count as stalled.
+    pub async fn during<T>(self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            if let Ok(done) = tokio::time::timeout(SWEEP_INTERVAL / 2, &mut work).await {
+                return done;
+            }
+            if let Some(connection) = &self.connection {
+                connection.record_progress(self.bytes);
+            }
+        }
     }
 }
 
