@@ -63,7 +63,7 @@ use cli_trust::token::TokenCommand;
 use crate::completions::Completions;
 use crate::man::Man;
 
-/// A proxy, a service mesh and an etcd-compatible store in one binary
+/// A replicated config store with a proxy on every node
 #[derive(Debug, Parser)]
 #[command(name = "skein", version = telemetry::VERSION, max_term_width = 100)]
 #[command(after_help = "\
