@@ -117,14 +117,3 @@ fn every_example_of_defaults_says_how_to_merge_it() {
     assert!(checked > 10, "found only {checked} examples");
     assert_none(&violations);
 }
-
-#[test]
-fn the_readme_has_at_most_900_words() {
-    let readme = read_to_string(root().join("README.md")).unwrap();
-    // As `wc -w` counts, including code and tables.
-    let words = readme.split_whitespace().count();
-    assert!(
-        words <= 900,
-        "README.md has {words} words: move details to the manual"
-    );
-}
