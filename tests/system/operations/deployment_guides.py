@@ -20,27 +20,11 @@ from harness.machines import Bridge, Machine
 from harness.manual import EXAMPLE_TOKEN, Command, Reader, code_blocks, follow_pages, prompted
 from harness.paths import ROOT
 from harness.sandbox import sandbox
+from harness.servers import Server
 from harness.terminal import Step, Terminal, read_steps
 from harness.upstreams import Upstream
 from quick_starts import PAGES
 
-USER = "reader"
-# The overlays keep every change to these directories within the machine.
-SET_UP = f"""
-for directory in /etc /var/lib /var/backups; do
-  mkdir -p overlay$directory/upper overlay$directory/work
-  layers=$PWD/overlay$directory
-  mount -t overlay overlay -o lowerdir=$directory,upperdir=$layers/upper,workdir=$layers/work $directory
-done
-mount -t tmpfs tmpfs /run
-useradd --no-log-init --user-group {USER}
-chown {USER} .
-printf 'Defaults secure_path="%s"\\n{USER} ALL=(ALL) NOPASSWD: ALL\\n' "$PATH" >/etc/sudoers
-echo "127.0.0.1 localhost $(cat /proc/sys/kernel/hostname)" >/etc/hosts
-for n in 1 2 3; do echo 10.0.0.$n node$n.example.com; done >>/etc/hosts
-echo created
-exec sleep infinity
-"""
 STAND_INS = {
     "apt": f"install -D -m 644 -t /etc/skein {ROOT}/packaging/node.yaml; sh {ROOT}/packaging/deb/postinst configure",
     "journalctl": "",
@@ -54,17 +38,11 @@ setpriv --reuid=skein --regid=skein --clear-groups skein $SKEIN_COMMAND --config
 }
 
 
-class Server(Machine):
-    """Runs commands as USER, who may use sudo."""
-
-    def __init__(self, bridge: Bridge, number: int, name: str = "", has_package: bool = True) -> None:
-        super().__init__(bridge, number, name)
-        holder = self.start("mounts", "unshare", "--mount", "sh", "-ec", SET_UP)
-        holder.wait_for("created")
-        self.enter += ("nsenter", f"--target={holder.pid}", "--mount", "--wd")
-        if has_package:
-            self.run("apt", "install", "skein")
-        self.enter += ("setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups")
+def server(bridge: Bridge, number: int, name: str = "", has_package: bool = True) -> Server:
+    machine = Server(bridge, number, name, {f"node{it}.example.com": f"10.0.0.{it}" for it in (1, 2, 3)})
+    if has_package:
+        machine.root.run("apt", "install", "skein")
+    return machine
 
 
 def wait_until_synced(host: Host, count: int, *command: str) -> None:
@@ -81,7 +59,7 @@ def check_served(machines: Sequence[Machine], text: str, **options: str) -> None
 
 def deployment(bridge: Bridge) -> None:
     *steps, [move_aside], systemd = map(prompted, code_blocks("start/deployment.md", {}))
-    nodes, laptop = [Server(bridge, it) for it in (1, 2, 3, 9)], Server(bridge, 100, "laptop", has_package=False)
+    nodes, laptop = [server(bridge, it) for it in (1, 2, 3, 9)], server(bridge, 100, "laptop", has_package=False)
     bridge.box.ip(f"address add 10.0.0.7/24 dev {Bridge.DEVICE}")
     Upstream("shop", "10.0.0.7", 3000)
     reader = Reader([*nodes, laptop])
@@ -100,11 +78,11 @@ def deployment(bridge: Bridge) -> None:
 
 def manual_setup(bridge: Bridge) -> None:
     certificates, install, config, start, status, authentication = code_blocks("start/manual-setup.md", {})
-    laptop = Server(bridge, 100, "laptop", has_package=False)
+    laptop = server(bridge, 100, "laptop", has_package=False)
     workstation = Terminal(laptop)
     workstation.follow([Step(certificates)])
     for number in (1, 2, 3):
-        machine, name = Server(bridge, number, has_package=False), f"node{number}"
+        machine, name = server(bridge, number, has_package=False), f"node{number}"
         for file in ("gossip.key", "peer-ca.crt", "client-ca.crt", f"{name}.crt", f"{name}.key"):
             shutil.copy(laptop.home / file, machine.home)
         shell = Terminal(machine)
@@ -118,12 +96,12 @@ def manual_setup(bridge: Bridge) -> None:
 
 def provisioning(bridge: Bridge) -> None:
     provision, user_data, log_in = code_blocks("start/provisioning.md", {})
-    laptop = Server(bridge, 100, "laptop", has_package=False)
+    laptop = server(bridge, 100, "laptop", has_package=False)
     workstation = Terminal(laptop)
     workstation.follow([Step(provision)])
     config = yaml.safe_load(user_data.replace(EXAMPLE_TOKEN, laptop.run("cat", "secrets/server.token").strip()))
     for number in (1, 2, 3):
-        machine = Server(bridge, number)
+        machine = server(bridge, number)
         for file in config["write_files"]:
             machine.run("sudo", "install", "-m", file["permissions"], "/dev/stdin", file["path"], stdin=file["content"])
         for command in config["runcmd"]:
@@ -134,7 +112,7 @@ def provisioning(bridge: Bridge) -> None:
 
 def serve(bridge: Bridge) -> None:
     *site, init = read_steps("docs/start/serve.md", 0)
-    machines = [Server(bridge, it, has_package=False) for it in (1, 2, 3)]
+    machines = [server(bridge, it, has_package=False) for it in (1, 2, 3)]
     first = machines[0]
     first.environment["EDITOR"] = "sed -i s/3000/3001/"
     for machine in machines:

@@ -1,0 +1,84 @@
+#!/usr/bin/env python3
+# tier: long
+# area: operations proxy services store tls changes
+# summary: The pages of docs/guide in order on one mesh, as an ordinary user with sudo, and then their Undo sections
+# needs: root ip unshare nsenter setpriv curl openssl etcdctl pebble prometheus apt dpkg-deb
+# needs: /usr/bin/python3=apt:python3 sudo=apt:sudo scp=apt:openssh-client jq=apt:jq
+# takes: 6m
+# timeout: 30m
+"""Follows the guide as its reader would, checks that everything still works at the end, and undoes it in reverse.
+
+    tests/system/run guide                       all pages
+    tests/system/run guide site.md routing.md    the pages that create the mesh, and then only these
+
+The check prints each command with its real output. A page is read like this:
+
+- A `console` block has commands after prompts such as `laptop$ `, or `m1, m2$ ` for one machine after the other. They
+  run on a terminal, in one shell for each machine, and must succeed. If the page shows output, it must be all that the
+  terminal shows. `…` stands for any text within a line, or on a line of its own for any number of lines.
+- The reader pastes the latest token for `skein1_…`, answers a question as the output shows (`… [y/N] y`), and presses
+  Ctrl-C where the output ends with the line `^C`.
+- A block whose first line is a comment such as `# m1, m2: /etc/shop.conf` is a file, which is written there. The
+  comment may follow a `#!` line. Other blocks are illustrations, and must not be shell commands.
+
+A page that needs more has an entry in the PAGES of a module: see `Page` in world.py.
+"""
+
+import sys
+
+import mesh_pages
+import site_pages
+import store_pages
+from harness.checks import check, passed
+from harness.sandbox import sandbox
+from pages import GUIDE
+from reader import Reader
+from world import Page, World
+
+ORDER = """
+install.md concepts.md three-machines.md
+site.md routing.md filters.md services.md deploy.md
+keys.md from-code.md locks.md guarantees.md logins.md monitoring.md backups.md
+machines.md upgrade.md lost-quorum.md troubleshooting.md limits.md
+""".split()
+CREATE_THE_MESH = ["install.md", "three-machines.md"]
+PAGES = mesh_pages.PAGES | site_pages.PAGES | store_pages.PAGES
+
+
+def choose_pages(arguments: list[str]) -> list[str]:
+    chosen = {it.rpartition("/")[2].removesuffix(".md") + ".md" for it in arguments}
+    present = {str(it.relative_to(GUIDE)) for it in GUIDE.rglob("*.md")}
+    check(not (unknown := (present | chosen | set(PAGES)) - set(ORDER)), f"ORDER lacks {', '.join(sorted(unknown))}")
+    names = [it for it in ORDER if not chosen or it in chosen or it in CREATE_THE_MESH]
+    check(not (missing := set(names) - present), f"docs/guide lacks {', '.join(sorted(missing))}")
+    return names
+
+
+def main() -> None:
+    with sandbox(isolated=True) as box:
+        names, world = choose_pages(sys.argv[1:]), World(box)
+        world.pages = names
+        readers = [Reader(world, name, PAGES.get(name, Page())) for name in names]
+        for reader in readers:
+            print(f"--- {reader.name}", flush=True)
+            if reader.page.prepare:
+                reader.page.prepare(world)
+            reader.follow(reader.steps)
+            if reader.page.verify:
+                reader.page.verify(world)
+            passed(f"the commands of {reader.name} work")
+        world.fire_timers()
+        for reader in readers:
+            if reader.page.verify:
+                reader.page.verify(world)
+                passed(f"what {reader.name} set up still works")
+        for reader in reversed([it for it in readers if it.undo]):
+            print(f"--- {reader.name}: Undo", flush=True)
+            reader.follow(reader.undo)
+            if reader.page.verify_undone:
+                reader.page.verify_undone(world)
+            passed(f"{reader.name} is undone")
+
+
+if __name__ == "__main__":
+    main()
