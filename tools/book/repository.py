@@ -1,8 +1,11 @@
-"""An mdBook preprocessor that makes the links which leave docs/ work in the site.
+"""An mdBook preprocessor that makes the links which leave the manual work in the site.
 
 Pages link to files such as ../SECURITY.md by their place in the repository, and there is no public URL to send the
 site's readers to. So each linked file becomes a page below repository/, and the link is rewritten. Links to missing
 files are rewritten too, and left for the link checker to report.
+
+The pages in docs/internals are not part of the manual, so SUMMARY.md does not list them. They are added in the same way
+when a page links to them, but keep their paths. docs/book.css hides all added pages from the navigation.
 """
 
 import json
@@ -15,6 +18,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
+INTERNALS = DOCS / "internals"
 # Code matches first, so that nothing in it is taken for a link.
 CODE_OR_LINK = re.compile(r"(?P<ticks>`+).*?(?P=ticks)|\]\((?P<path>[^\s:#)]+)(?=[#)])", re.DOTALL)
 
@@ -25,6 +29,12 @@ def site_path(file: Path) -> Path:
     if file.is_relative_to(DOCS):
         return file.relative_to(DOCS)
     return Path("repository", str(file.relative_to(ROOT)).removesuffix(".md") + ".md")
+
+
+def is_outside_the_manual(file: Path) -> bool:
+    if file.is_relative_to(INTERNALS):
+        return file.suffix == ".md"
+    return not file.is_relative_to(DOCS)
 
 
 def as_markdown(file: Path) -> str:
@@ -38,14 +48,14 @@ def as_markdown(file: Path) -> str:
 
 
 def relocate(chapter: Chapter, file: Path) -> set[Path]:
-    """Moves the chapter of `file` to its place in the site, and returns the files outside docs/ that it links to."""
+    """Moves the chapter of `file` to its place in the site, and returns the linked files outside the manual."""
     linked = set()
 
     def rewrite(match: re.Match[str]) -> str:
         if not match["path"]:
             return match[0]
         target = (file.parent / match["path"]).resolve()
-        if target.exists() and not target.is_relative_to(DOCS):
+        if target.exists() and is_outside_the_manual(target):
             linked.add(target)
         return "](" + os.path.relpath(site_path(target), site_path(file).parent)
 

@@ -17,11 +17,23 @@ if grep -qE 'WARN|ERROR' "$work/log"; then
 fi
 
 while read -r page; do
-  if [[ ! -f $work/site/${page%.md}.html ]]; then
-    echo "docs/$page is missing from docs/SUMMARY.md"
+  index=SUMMARY.md link=$page
+  if [[ $page == internals/* ]]; then
+    index=internals/README.md link=${page#internals/}
+  fi
+  if [[ $page != "$index" ]] && ! grep -qF "]($link)" "docs/$index"; then
+    echo "docs/$page is missing from docs/$index"
+    status=1
+  elif [[ ! -f $work/site/${page%.md}.html ]]; then
+    echo "docs/$page is missing from the site"
     status=1
   fi
 done < <(find docs -name '*.md' ! -name SUMMARY.md -printf '%P\n')
+
+if grep -n '](internals/' docs/SUMMARY.md; then
+  echo "the internals are not part of the manual; list them in docs/internals/README.md instead"
+  status=1
+fi
 
 lychee --offline --include-fragments --no-progress --index-files index.html --root-dir "$work/site" \
   "$work/site/**/*.html" || status=1
