@@ -13,11 +13,11 @@
 
 The check prints each command with its real output. A page is read like this:
 
-- A `console` block has commands after prompts such as `laptop$ `, or `m1, m2$ ` for one machine after the other. They
-  run on a terminal, in one shell for each machine, and must succeed. If the page shows output, it must be all that the
-  terminal shows. `…` stands for any text within a line, or on a line of its own for any number of lines.
-- The reader pastes the latest token for `skein1_…`, answers a question as the output shows (`… [y/N] y`), and presses
-  Ctrl-C where the output ends with the line `^C`.
+- A `console` block has commands after prompts such as `laptop$ `, or `m1, m2$ ` for one machine after the other.
+  They run on a terminal, in one shell for each machine, and must succeed. If the page shows output, it must be all
+  that the terminal shows. `…` stands for any text within a line, or on a line of its own for any lines.
+- The reader pastes the latest token for `skein1_…`, answers a question as the output shows (`… [y/N] y`), and
+  presses Ctrl-C where the output ends with the line `^C`.
 - A block whose first line is a comment such as `# m1, m2: /etc/shop.conf` is a file, which is written there. The
   comment may follow a `#!` line. Other blocks are illustrations, and must not be shell commands.
 

@@ -115,6 +115,9 @@ class World:
         machine.install("/usr/bin/ssh", SSH.format(machines="\n".join(cases)), "755")
         machine.install("/usr/local/bin/scp", '#!/bin/sh\nexec /usr/bin/scp -O "$@"\n', "755")
         machine.install("/etc/resolv.conf", f"nameserver {self.bridge.gateway}\n")
+        # userdel sees the processes of all machines, so their system users need different ids.
+        first = 200 + 100 * list(NUMBERS).index(machine.name)
+        machine.root.run("tee", "-a", "/etc/login.defs", stdin=f"SYS_UID_MIN {first}\nSYS_UID_MAX {first + 99}\n")
         # The sandbox prints the end of each log in this directory after a failure.
         journal = self.box.home / f"{machine.name}-journal"
         journal.mkdir()
