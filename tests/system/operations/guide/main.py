@@ -9,7 +9,7 @@
 """Follows the guide as its reader would, checks that everything still works at the end, and undoes it in reverse.
 
     tests/system/run guide                       all pages
-    tests/system/run guide site.md routing.md    the pages that create the mesh, and then only these
+    tests/system/run guide site.md routing.md    only these, after the pages that they build on
 
 The check prints each command with its real output. A page is read like this:
 
@@ -49,6 +49,9 @@ def choose_pages(arguments: list[str]) -> list[str]:
     chosen = {it.rpartition("/")[2].removesuffix(".md") + ".md" for it in arguments}
     present = {str(it.relative_to(GUIDE)) for it in GUIDE.rglob("*.md")}
     check(not (unknown := (present | chosen | set(PAGES)) - set(ORDER)), f"ORDER lacks {', '.join(sorted(unknown))}")
+    for name in reversed(ORDER):
+        if name in chosen:
+            chosen.update(PAGES.get(name, Page()).builds_on)
     names = [it for it in ORDER if not chosen or it in chosen or it in CREATE_THE_MESH]
     check(not (missing := set(names) - present), f"docs/guide lacks {', '.join(sorted(missing))}")
     return names

@@ -1,9 +1,13 @@
 """Stand-ins and checks for the pages that create, change and repair the mesh."""
 
-from harness.checks import check, check_equal
+from harness.checks import check, check_equal, until
 from world import Page, World
 
 CLONE = "skein"
+SLOW_BUILD = "it takes many minutes, and systemd.py installs what it builds"
+NO_OLD_BINARY = "both packages have the same binary, and the checks of the area compat run the previous release"
+# Not the example key of any page.
+WITNESS = "guide-check/before-recovery"
 
 
 def version(world: World) -> str:
@@ -14,8 +18,8 @@ def enter_clone(world: World) -> None:
     world.laptop.run("mkdir", "-p", CLONE)
 
 
-def build_package(world: World) -> None:
-    world.build_package(world.laptop.home / CLONE / "target/packages", version(world))
+def build_package(world: World, suffix: str = "") -> None:
+    world.build_package(world.laptop.home / CLONE / "target/packages", version(world) + suffix)
 
 
 def check_no_node(world: World) -> None:
@@ -29,10 +33,32 @@ def check_uninstalled(world: World, *names: str) -> None:
         check(world[name].attempt("id", "skein").returncode != 0, f"{name} still has the user skein")
 
 
+def check_removed(world: World) -> None:
+    world.wait_until_synced()
+    check_uninstalled(world, "m4")
+
+
+def check_package(world: World, suffix: str) -> None:
+    for machine in (*world.servers, world.laptop):
+        installed = machine.run("dpkg-query", "--show", "--showformat=${Version}", "skein")
+        check_equal(f"the package on {machine.name}", installed, version(world) + suffix)
+    world.wait_until_synced()
+
+
+def check_recovered(world: World) -> None:
+    world.wait_until_synced()
+    check_equal("a key from before the recovery", world.laptop.skein("get", WITNESS).strip(), "kept")
+
+
+def write_witness(world: World) -> None:
+    world.laptop.skein("put", WITNESS, "kept")
+    until("m1 has the key", lambda: world["m1"].root.skein("get", "--local", WITNESS))
+
+
 PAGES = {
     "install.md": Page(
         prepare=enter_clone,
-        not_run={"laptop$ packaging/build": "it takes many minutes, and systemd.py installs what it builds"},
+        not_run={"laptop$ packaging/build": SLOW_BUILD},
         after={"laptop$ packaging/build": build_package},
         verify=check_no_node,
         verify_undone=lambda world: check_uninstalled(world, "laptop"),
@@ -40,4 +66,16 @@ PAGES = {
     "three-machines.md": Page(
         verify=World.wait_until_synced, verify_undone=lambda world: check_uninstalled(world, "m1", "m2", "m3")
     ),
+    "machines.md": Page(verify=check_removed),
+    "upgrade.md": Page(
+        not_run={
+            "laptop$ git pull": "the machines reach no repository",
+            "laptop$ packaging/build": SLOW_BUILD,
+            "laptop$ skein downgrade": NO_OLD_BINARY,
+        },
+        after={"laptop$ packaging/build": lambda world: build_package(world, "+next")},
+        verify=lambda world: check_package(world, "+next"),
+        verify_undone=lambda world: check_package(world, ""),
+    ),
+    "lost-quorum.md": Page(prepare=write_witness, verify=check_recovered),
 }

@@ -15,7 +15,8 @@ OBSERVES = re.compile(
     r"(sudo )?(curl (?!.*(-X|-d|--data|--json)\b)|skein (status|doctor|get|events|\w+ (list|status))\b|journalctl |"
     r"systemctl is-active |tail |cat [^<>]*$|ls )"
 )
-QUESTION = re.compile(r"[\]:?] $")
+QUESTION = re.compile(r"(?m)^.*(?:[\]:?] |yes:\n)\Z")
+ANSWERED = re.compile(r"(?m)^(.*[\]:?])\s(\S+)$")
 REPEAT_SECONDS = 60
 
 
@@ -80,16 +81,14 @@ class Reader:
         return self._compare(command, output)
 
     def _answer(self, command: Command, shell: Shell, answered: set[str]) -> None:
-        """If the command waits after a question, types the rest of the line that the page shows."""
+        """If the command waits after a question, types the word that the page shows after that question."""
         output = shell.output()
-        question = output.rpartition("\n")[2]
-        if output in answered or not QUESTION.search(question):
+        if output in answered or not (asked := QUESTION.search(output)):
             return
-        for line in command.shown.splitlines():
-            parts = re.fullmatch(r"(.*[\]:?]) (\S+)", line)
-            if parts and Command("", "", parts[1]).matches(question):
+        for question, answer in ANSWERED.findall(command.shown):
+            if Command("", "", question).matches(asked[0]):
                 answered.add(output)
-                shell.type(self._fill_in(parts[2]) + "\n")
+                shell.type(self._fill_in(answer) + "\n")
                 return
 
     def _interrupt(self, command: Command, shell: Shell) -> None:

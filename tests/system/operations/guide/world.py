@@ -103,7 +103,7 @@ class World:
         (root / "DEBIAN/conffiles").write_text("/etc/skein/node.yaml\n")
         (root / "DEBIAN/control").write_text(CONTROL.format(version=version))
         self.laptop.run("mkdir", "-p", directory)
-        self.box.run("dpkg-deb", "--root-owner-group", "--build", root, directory / f"skein_{version}_amd64.deb")
+        self.laptop.run("dpkg-deb", "--root-owner-group", "--build", root, directory / f"skein_{version}_amd64.deb")
 
     def _set_up(self, machine: Server) -> None:
         for program in ("/usr/bin/systemctl", "/usr/bin/journalctl", "/usr/sbin/reboot", "/usr/sbin/poweroff"):
@@ -144,6 +144,8 @@ class Page:
     command of the page that begins like that, and at least one must.
     """
 
+    # Pages that a run of this page alone must follow too, besides those that create the mesh.
+    builds_on: Sequence[str] = ()
     # Starts the stand-ins, before the page's first command.
     prepare: Hook | None = None
     # Checks that what the page set up works. It runs after the page, and again after the last page.
