@@ -27,12 +27,14 @@ class Shell:
         environment = {"TERM": "xterm", "NO_COLOR": "1", "LANG": "C.UTF-8", "PAGER": "cat"}
         self._process = machine.start("shell", "bash", stdin=subprocess.PIPE, env=environment)
         # The first terminal that the leader of a session opens becomes its controlling terminal.
-        self._send(f"exec 9<>{os.ttyname(terminal)}; trap : INT")
+        self._send(f"exec 9<>{os.ttyname(terminal)}")
+        # As in an interactive shell, Ctrl-C ends the whole command, even a loop.
+        self._send("trap 'return 130 2>/dev/null' INT")
         threading.Thread(target=self._receive, daemon=True).start()
 
     def start(self, command: str) -> None:
         self._received.clear()
-        self._send(f'{{ {command}\n}} <&9 >&9 2>&9 9>&-; echo "<exit $?>" >&9')
+        self._send(f'step() {{ {command}\n}}; step <&9 >&9 2>&9 9>&-; echo "<exit $?>" >&9')
 
     def output(self) -> str:
         """What the screen shows of the latest command, with its errors and the reader's input."""
