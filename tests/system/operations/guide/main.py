@@ -60,7 +60,6 @@ def choose_pages(arguments: list[str]) -> list[str]:
 def main() -> None:
     with sandbox(isolated=True) as box:
         names, world = choose_pages(sys.argv[1:]), World(box)
-        world.pages = names
         readers = [Reader(world, name, PAGES.get(name, Page())) for name in names]
         for reader in readers:
             print(f"--- {reader.name}", flush=True)

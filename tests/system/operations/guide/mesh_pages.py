@@ -6,7 +6,6 @@ from world import Page, World
 CLONE = "skein"
 SLOW_BUILD = "it takes many minutes, and systemd.py installs what it builds"
 NO_OLD_BINARY = "both packages have the same binary, and the checks of the area compat run the previous release"
-# Not the example key of any page.
 WITNESS = "guide-check/before-recovery"
 
 
@@ -66,8 +65,9 @@ PAGES = {
     "three-machines.md": Page(
         verify=World.wait_until_synced, verify_undone=lambda world: check_uninstalled(world, "m1", "m2", "m3")
     ),
-    "machines.md": Page(verify=check_removed),
+    "machines.md": Page(builds_on=["routing.md"], verify=check_removed),
     "upgrade.md": Page(
+        builds_on=["site.md"],
         not_run={
             "laptop$ git pull": "the machines reach no repository",
             "laptop$ packaging/build": SLOW_BUILD,
@@ -77,5 +77,10 @@ PAGES = {
         verify=lambda world: check_package(world, "+next"),
         verify_undone=lambda world: check_package(world, ""),
     ),
-    "lost-quorum.md": Page(prepare=write_witness, verify=check_recovered),
+    "lost-quorum.md": Page(builds_on=["site.md"], prepare=write_witness, verify=check_recovered),
+    "troubleshooting.md": Page(
+        builds_on=["services.md"],
+        fails=["m3$ sudo systemctl restart skein", "laptop$ skein doctor"],
+        repeats=["laptop$ skein errors", "laptop$ skein services"],
+    ),
 }

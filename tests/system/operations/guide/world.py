@@ -57,8 +57,6 @@ class World:
         self.token = ""
         # What the latest command printed.
         self.output = ""
-        # The pages that this run follows.
-        self.pages: list[str] = []
 
     def __getitem__(self, name: str) -> Server:
         return self.machines[name]
