@@ -171,9 +171,9 @@ impl Ticketer {
         before: Option<&Self>,
     ) -> Option<Self> {
         let listener = Binding::of(shared.map_or("", |it| &it.listener).as_bytes());
-        let binding = private_keys
-            .reduce(Binding::and)
-            .map(|keys| listener.and(keys));
+        let digests: Vec<_> = private_keys.map(|key| key.0).collect();
+        let binding =
+            (!digests.is_empty()).then(|| listener.and(Binding::of(digests.as_flattened())));
         Some(Self {
             shared: shared.map(|it| it.keys.clone()).unwrap_or_default(),
             local: match before {
