@@ -176,13 +176,20 @@ fn add_slash(target: &Target<'_>) -> Box<LocalReply> {
 
 fn error_reply(error: FileError) -> Box<LocalReply> {
     let mut reply = LocalReply::new(error.status());
-    reply.body = format!("{error}\n").into();
-    reply.details = error.to_string().into();
+    // A missing file is a busy path, and `concat` allocates once where `format!` would grow.
+    let details = error.to_string();
+    reply.body = [details.as_str(), "\n"].concat().into();
     reply
         .headers
         .add("content-type", b"text/plain; charset=utf-8");
-    let status = format!("skein; error=proxy_internal_response; details=\"{error}\"");
+    let status = [
+        "skein; error=proxy_internal_response; details=\"",
+        &details,
+        "\"",
+    ]
+    .concat();
     reply.headers.add("proxy-status", status.as_bytes());
+    reply.details = details.into();
     match error {
         FileError::Method | FileError::ReadOnly => reply.headers.add("allow", b"GET, HEAD"),
         FileError::Protected => reply.flag = Some(ResponseFlag::FilterDenied),
