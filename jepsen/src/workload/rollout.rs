@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::{Process, TestContext, Workload, pause};
 use crate::checker::rollout::{self, ChangeKind, Observed, Operation, Served};
+use crate::clock::Clock;
 use crate::edn::Edn;
 use crate::history::Completion;
 use crate::http;
@@ -73,7 +74,7 @@ async fn write(process: &mut Process<Operation, u64>, context: &TestContext) -> 
     while context.is_running() && !operator.set_up().await {
         process.pause(POLL_MS).await;
     }
-    let mut kinds = Vec::new();
+    let (mut kinds, mut was_accepted) = (Vec::new(), false);
     while context.is_running() {
         if kinds.is_empty() {
             // Dealt from a shuffled deck, so that a short run has every kind.
@@ -82,16 +83,7 @@ async fn write(process: &mut Process<Operation, u64>, context: &TestContext) -> 
             kinds.shuffle(&mut process.rng);
         }
         let kind = kinds.pop().expect("the deck was refilled");
-        let generation = process.unique_value();
-        let invoked = context.clock.now();
-        let end = operator.apply(generation, kind).await;
-        process.record(invoked, Operation::Apply(generation, kind), end.clone());
-        if let (ChangeKind::Confirmed, Completion::Ok { output, .. }) = (kind, end) {
-            process.pause(POLL_MS).await;
-            let invoked = context.clock.now();
-            let end = operator.confirm(output).await;
-            process.record(invoked, Operation::Confirm(generation), end);
-        }
+        was_accepted |= change(process, &mut operator, context.clock, kind).await;
         while context.is_running() && !operator.is_idle().await {
             process.pause(POLL_MS).await;
         }
@@ -99,12 +91,41 @@ async fn write(process: &mut Process<Operation, u64>, context: &TestContext) -> 
         process.pause(IDLE_MS).await;
     }
     let until = context.healed().await;
+    // A run has time for only a few changes, and the faults may have refused them all. The healed
+    // cluster must then accept one.
+    while !was_accepted && context.should_retry(until).await {
+        was_accepted = operator.is_idle().await
+            && operator.set_up().await
+            && change(process, &mut operator, context.clock, ChangeKind::Good).await;
+    }
     while !(operator.is_idle().await && operator.read_history().await) {
         if !context.should_retry(until).await {
             break;
         }
     }
     operator.into_observed()
+}
+
+/// Starts the roll-out of a new generation, and returns whether it was accepted.
+async fn change(
+    process: &mut Process<Operation, u64>,
+    operator: &mut Operator,
+    clock: Clock,
+    kind: ChangeKind,
+) -> bool {
+    let (generation, invoked) = (process.unique_value(), clock.now());
+    let end = operator.apply(generation, kind).await;
+    process.record(invoked, Operation::Apply(generation, kind), end.clone());
+    let Completion::Ok { output, .. } = end else {
+        return false;
+    };
+    if kind == ChangeKind::Confirmed {
+        process.pause(POLL_MS).await;
+        let invoked = clock.now();
+        let end = operator.confirm(output).await;
+        process.record(invoked, Operation::Confirm(generation), end);
+    }
+    true
 }
 
 /// Sends requests to one node's proxy until it serves the last generation.
