@@ -293,4 +293,6 @@ fn alias_deletions(mut command: clap::Command) -> clap::Command {
 }
 
 #[cfg(test)]
+mod reference;
+#[cfg(test)]
 mod tests;
