@@ -16,6 +16,7 @@ mod findings;
 mod key_values;
 mod paths;
 mod requests;
+mod scope;
 mod sites;
 mod terms;
 #[cfg(test)]

@@ -39,9 +39,7 @@ pub struct Pattern(Interned<str, Compiled>);
 
 struct Compiled {
     matcher: Matcher,
-    /// The literal segments that every matching path starts with, such as `/users`, if there are
-    /// any.
-    head: Option<Box<str>>,
+    start: Box<str>,
     literals: Box<[Box<[u8]>]>,
 }
 
@@ -63,7 +61,12 @@ impl Pattern {
 
     /// The literal prefix of every matching path: whole segments, without a trailing slash.
     pub fn head(&self) -> Option<&str> {
-        self.0.head.as_deref()
+        self.start().rsplit_once('/').map(|(head, _)| head)
+    }
+
+    /// The literal text that every matching path starts with. It is empty, or begins with a slash.
+    pub fn start(&self) -> &str {
+        &self.0.start
     }
 
     /// The substrings that every match contains, ignoring ASCII case. They are in lower case.
@@ -82,7 +85,7 @@ impl FromStr for Pattern {
             expression.check_anchored()?;
             Ok(Compiled {
                 matcher: Matcher::new(&expression)?,
-                head: head(&expression.hir),
+                start: start(&expression.hir),
                 literals: literals(&expression.hir),
             })
         };
@@ -153,13 +156,13 @@ text_form!(
     "^.{1,1024}$"
 );
 
-/// See [`Pattern::head`].
-fn head(hir: &Hir) -> Option<Box<str>> {
+/// See [`Pattern::start`].
+fn start(hir: &Hir) -> Box<str> {
     let mut literal = Vec::new();
     literal_start(hir, &mut literal);
-    let literal = String::from_utf8(literal).ok()?;
-    let end = literal.rfind('/')?;
-    literal.starts_with('/').then(|| literal[..end].into())
+    let literal = String::from_utf8(literal).ok();
+    let path = literal.filter(|it| it.starts_with('/'));
+    path.unwrap_or_default().into()
 }
 
 /// Collects the bytes that every match starts with, and returns whether `hir` is entirely literal.

@@ -12,6 +12,7 @@ use super::examples::{Example, Head, heads, regex_count, request_methods};
 use super::filters::{Guard, OPTIONAL};
 use super::findings::{CONDITIONS_PER_STEP, Findings, Gap};
 use super::paths::{ACME_PATH, head, paths};
+use super::scope::{may_match, scope};
 use super::sites::Sites;
 use super::upstream::Upstream;
 use super::ways::{Place, Way, path_text};
@@ -129,7 +130,8 @@ struct Memo {
 impl<'a> Comparison<'a> {
     /// Returns `None` at the limit of work.
     pub(super) fn run(&self, findings: &mut Findings) -> Option<()> {
-        let Some(scope) = self.may_open().then(|| self.scope()).flatten() else {
+        let scope = || scope(self.before, self.old, self.new);
+        let Some(scope) = self.may_open().then(scope).flatten() else {
             return Some(());
         };
         let mut old = Criteria::of(self.old.into_iter().chain(self.former.iter().copied()));
@@ -230,33 +232,6 @@ impl<'a> Comparison<'a> {
         self.old.is_some_and(old_matters)
             || self.former.iter().any(was_protected)
             || upstreams().any(had_only_protected_ways)
-    }
-
-    /// The start of every path that the change can open; `None` if it can open none.
-    fn scope(&self) -> Option<&'a [u8]> {
-        let (new, everything) = (self.new, b"".as_slice());
-        let Some(old) = self.old else {
-            let mut upstreams = new.routes().upstreams.iter().flatten();
-            let is_known = upstreams.any(|it| self.before.sites_to(it).next().is_some());
-            return is_known.then_some(everything);
-        };
-        let (before, after) = (old.site.specs(), new.site.specs());
-        if before.is_empty()
-            || old.site.resource.id() != new.site.resource.id()
-            || !old.inherited().eq(new.inherited())
-            || old.serves_grpc_web() != new.serves_grpc_web()
-        {
-            return Some(everything);
-        }
-        let start = common_length(before.iter(), after.iter());
-        let end = common_length(before[start..].iter().rev(), after[start..].iter().rev());
-        let changed = [old, new].into_iter().flat_map(|place| {
-            let all = place.routes().table.conditions();
-            &all[start..all.len() - end]
-        });
-        changed
-            .map(|it| head(&it.path).as_bytes())
-            .reduce(|a, b| &a[..common_length(a.iter(), b.iter())])
     }
 
     fn examine(
@@ -447,12 +422,6 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// Whether the conditions may match a path that starts with `start`.
-fn may_match(conditions: &Conditions, start: &[u8]) -> bool {
-    let own = head(&conditions.path).as_bytes();
-    own.starts_with(start) || start.starts_with(own)
-}
-
 /// A digest of the domains, the earlier routes and the rules that bound an opening. Its examples alone would be
 /// the same whether `/a` is narrowed to `/a/b` or to `/a/c`.
 fn bounds<'a>(old: Option<Way<'a>>, new: Way<'a>, labels: &[String]) -> String {
@@ -478,10 +447,6 @@ fn other_domains(labels: &[String]) -> String {
         [other] => format!(", also on {other}"),
         others => format!(", also on {} other domains", others.len()),
     }
-}
-
-fn common_length<I: Iterator<Item: PartialEq>>(a: I, b: I) -> usize {
-    a.zip(b).take_while(|(a, b)| a == b).count()
 }
 
 fn lifted_denial<'a>(old: Way<'a>, new: Way<'a>, example: &Example<'_>) -> Option<Gap> {

@@ -107,11 +107,12 @@ pub(super) fn paths(
         ) {
             continue;
         }
-        let head = head(condition);
-        for base in bases
-            .range(head.to_owned()..)
-            .take_while(|it| it.starts_with(head))
-        {
+        // What is laid over any other base lacks the condition's start.
+        let (head, start) = (head(condition), without_query(start(condition)));
+        let parents = [bases.get(head), bases.get(&format!("{head}/"))];
+        let below = bases.range(start.to_owned()..);
+        let below = below.take_while(|it| it.starts_with(start));
+        for base in parents.into_iter().flatten().chain(below) {
             findings.spend(selector.examples.len())?;
             let base = base.trim_end_matches('/');
             for path in &selector.examples {
@@ -144,6 +145,14 @@ pub(super) fn head(condition: &PathCondition) -> &str {
         PathCondition::Prefix(path) | PathCondition::Exact(path) => path.trim_end_matches('/'),
         PathCondition::Template(template) => template.head(),
         PathCondition::Regex(pattern) => pattern.head().unwrap_or_default(),
+    }
+}
+
+/// Like [`head`], but it may end within a segment.
+pub(super) fn start(condition: &PathCondition) -> &str {
+    match condition {
+        PathCondition::Regex(pattern) => pattern.start(),
+        _ => head(condition),
     }
 }
 

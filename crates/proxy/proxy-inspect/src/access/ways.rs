@@ -166,6 +166,11 @@ impl<'a> Way<'a> {
         self.chain().find(|it| it.denies(example))
     }
 
+    /// False only if [`Self::has_content`] is false whatever the old way was.
+    pub(super) fn may_have_content(self) -> bool {
+        !self.upstreams().is_empty() || self.status().is_some_and(|it| it < 300)
+    }
+
     /// Whether it has anything to protect. A fixed response has, unless the change adds it.
     pub(super) fn has_content(self, old: Option<Self>) -> bool {
         let existed = |old: Self| {

@@ -54,3 +54,55 @@ fn a_rule_on_the_host_is_compared_for_each_domain() {
         "{rows:?}"
     );
 }
+
+/// Like the import of `rewrite` rules before `try_files $uri @app`. `edit` may change each rule.
+fn redirects_before_files(edit: impl Fn(usize, String) -> String) -> ConfigSet {
+    let rule = |at: usize| {
+        let pattern = [
+            format!("/old/page{at}"),
+            format!("/cat{at}/(.*)"),
+            format!("/item{at}/?"),
+        ];
+        let matches = format!("{{path_regex: '{}'}}", pattern[at % 3]);
+        edit(
+            at,
+            format!("{{match: {matches}, redirect: {{path: /new}}}},"),
+        )
+    };
+    let rules = String::from_iter((0..2000).map(rule));
+    let host = format!(
+        "{{kind: VirtualHost, name: large, domains: ['*'], routes: [{rules} \
+         {{match: {{path_prefix: /admin}}, to: admin, filters: [{LOGIN}]}}, \
+         {{files: {{root: /srv}}, to: app}}]}}"
+    );
+    with(&set(LISTENER), &host)
+}
+
+#[test]
+fn editing_adding_and_deleting_rules_among_thousands_opens_nothing() {
+    let before = redirects_before_files(|_, rule| rule);
+    let retargeted = redirects_before_files(|at, rule| match at {
+        2 | 1900 => rule.replace("/new", "/newer"),
+        _ => rule,
+    });
+    assert_eq!(opened(&before, &retargeted), []);
+    for deleted in [[2, 2], [999, 999], [1000, 1000], [2, 1900]] {
+        let shorter = redirects_before_files(|at, rule| match deleted.contains(&at) {
+            true => String::new(),
+            false => rule,
+        });
+        assert_eq!(opened(&before, &shorter), [], "deleting {deleted:?}");
+        assert_eq!(opened(&shorter, &before), [], "adding {deleted:?}");
+    }
+}
+
+#[test]
+fn a_rule_among_thousands_that_bypasses_a_login_is_reported() {
+    let before = redirects_before_files(|_, rule| rule);
+    let after = redirects_before_files(|at, rule| match at {
+        1000 => "{match: {path_regex: '/adm[a-z]+/x'}, to: admin},".to_owned(),
+        _ => rule,
+    });
+    let rows = opened(&before, &after);
+    assert!(rows.iter().any(|it| it.text.contains("jwt")), "{rows:?}");
+}

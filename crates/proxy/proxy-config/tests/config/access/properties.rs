@@ -38,6 +38,22 @@ fn route() -> impl Strategy<Value = String> {
     })
 }
 
+/// Half of these are redirects, and some have an expression that starts within a segment.
+fn route_or_redirect() -> impl Strategy<Value = String> {
+    let patterns = select(&[
+        "path_regex: '/a/?'",
+        "path_regex: '/a/b.*'",
+        "path_regex: '/a/z.*'",
+    ]);
+    (route(), prop::option::of(patterns), any::<bool>()).prop_map(|(route, pattern, redirects)| {
+        let route = route.replace("path: /a", pattern.unwrap_or("path: /a"));
+        match redirects {
+            true => route.replace("to: a", "redirect: {path: /new}"),
+            false => route,
+        }
+    })
+}
+
 fn config(routes: &[String], is_protected: bool) -> ConfigSet {
     let (routes, filter) = (routes.join(", "), if is_protected { JWT } else { "" });
     let host = format!(
@@ -47,8 +63,19 @@ fn config(routes: &[String], is_protected: bool) -> ConfigSet {
     with(&set(BASE), &host)
 }
 
-/// For every kind of request that the conditions distinguish, whether it needs a token or is closed.
+#[derive(Clone, Copy, PartialEq)]
+enum Access {
+    Open,
+    NeedsToken,
+    NoUpstream,
+}
+
 fn protected(set: &ConfigSet) -> Vec<bool> {
+    Vec::from_iter(access(set).into_iter().map(|it| it != Access::Open))
+}
+
+/// What happens to every kind of request that the conditions distinguish.
+fn access(set: &ConfigSet) -> Vec<Access> {
     let config = compiled(set).config;
     let router = config.listeners.values().next().unwrap().router().unwrap();
     let mut all = Vec::new();
@@ -65,7 +92,13 @@ fn protected(set: &ConfigSet) -> Vec<bool> {
                 client: has(8).then(|| "10.1.1.1".parse().unwrap()),
             };
             let route = router.route(&[], &request).unwrap().route;
-            all.push(route.filters.chain(&[]).next().is_some() || route.action.split().is_none());
+            all.push(
+                match (route.action.split(), route.filters.chain(&[]).next()) {
+                    (None, _) => Access::NoUpstream,
+                    (_, Some(_)) => Access::NeedsToken,
+                    (_, None) => Access::Open,
+                },
+            );
         }
     }
     all
@@ -73,6 +106,27 @@ fn protected(set: &ConfigSet) -> Vec<bool> {
 
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+
+    #[test]
+    fn no_redirect_hides_a_lost_filter(
+        routes in prop::collection::vec(route_or_redirect(), 2..6),
+        edits in prop::collection::vec((0..6_usize, prop::option::of(route_or_redirect())), 1..4),
+    ) {
+        let mut edited = routes.clone();
+        for (at, route) in edits {
+            let at = at % edited.len();
+            match route {
+                Some(route) => edited.insert(at, route),
+                None if edited.len() > 1 => _ = edited.remove(at),
+                None => {}
+            }
+        }
+        let (before, after) = (config(&routes, false), config(&edited, false));
+        let mut pairs = access(&before).into_iter().zip(access(&after));
+        if pairs.any(|it| it == (Access::NeedsToken, Access::Open)) {
+            prop_assert!(opened(&before, &after).iter().any(|it| !it.is_grant));
+        }
+    }
 
     #[test]
     fn a_row_appears_exactly_if_a_request_loses_its_filter(
