@@ -371,3 +371,19 @@ fn another_form_of_a_field_of_the_defaults_removes_its_parts() {
         ["Defaults access_log.when"]
     );
 }
+
+#[test]
+fn a_bypass_of_one_alternative_of_an_expression_is_reported() {
+    let config = |first: &str| {
+        set(&format!(
+            "{{kind: Listener, name: web, bind: ':80', protocol: http}}\n---\n\
+             {{kind: VirtualHost, name: a, domains: [a.test], routes: [{first} \
+             {{match: {{path_regex: '/about.*'}}, redirect: {{path: /new}}}}, \
+             {{match: {{path_regex: '/(about|admin).*'}}, to: app, filters: [{LOGIN}]}}, \
+             {{to: app}}]}}"
+        ))
+    };
+    let bypass = "{match: {path_regex: '/adm[^/]+/x'}, to: app},";
+    let rows = opened(&config(""), &config(bypass));
+    assert!(rows.iter().any(|it| it.text.contains("oidc")), "{rows:?}");
+}

@@ -94,8 +94,10 @@ pub(super) fn paths(
     let mut all = BTreeSet::from_iter(examples.map(|it| without_query(it).to_owned()));
     let (mut bases, mut seen) = (BTreeSet::new(), BTreeSet::new());
     for path in &all {
-        let base = path.trim_end_matches('/');
-        if seen.insert((selectors.class(path, findings)?, base.split('/').count())) {
+        let depth = path.trim_end_matches('/').split('/').count();
+        // A path outside the scope cannot stand for one within it.
+        let is_in_scope = path.as_bytes().starts_with(scope);
+        if seen.insert((selectors.class(path, findings)?, depth, is_in_scope)) {
             bases.insert(path.clone());
         }
     }

@@ -87,9 +87,12 @@ fn editing_adding_and_deleting_rules_among_thousands_opens_nothing() {
     });
     assert_eq!(opened(&before, &retargeted), []);
     for deleted in [[2, 2], [999, 999], [1000, 1000], [2, 1900]] {
-        let shorter = redirects_before_files(|at, rule| match deleted.contains(&at) {
-            true => String::new(),
-            false => rule,
+        let shorter = redirects_before_files(|at, rule| {
+            if deleted.contains(&at) {
+                String::new()
+            } else {
+                rule
+            }
         });
         assert_eq!(opened(&before, &shorter), [], "deleting {deleted:?}");
         assert_eq!(opened(&shorter, &before), [], "adding {deleted:?}");

@@ -47,9 +47,10 @@ fn route_or_redirect() -> impl Strategy<Value = String> {
     ]);
     (route(), prop::option::of(patterns), any::<bool>()).prop_map(|(route, pattern, redirects)| {
         let route = route.replace("path: /a", pattern.unwrap_or("path: /a"));
-        match redirects {
-            true => route.replace("to: a", "redirect: {path: /new}"),
-            false => route,
+        if redirects {
+            route.replace("to: a", "redirect: {path: /new}")
+        } else {
+            route
         }
     })
 }
