@@ -34,6 +34,7 @@ KINDS = [
     ("partner", "visitors", PLACES, 1),
     ("customer", "visitors", PLACES, 1),
     ("port-80", "visitors", PLACES, 0.5),
+    ("news", "visitors", ("m1", AGENT), 2),
     ("signed-in", "staff", PLACES, 1),
     ("report", "staff", ("m1", AGENT), 1),
     ("stock", "staff", PLACES, 0.5),

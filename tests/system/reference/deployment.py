@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from string import Template
 
+import yaml
 from clients import AGENT, PLACES, SERVERS, Clients
 from harness.checks import check, check_equal, until
 from harness.client import request
@@ -24,6 +25,8 @@ HERE = Path(__file__).parent
 SITE = HERE.resolve() / "apps/site"
 STORE_NAME = "store.internal"
 WAREHOUSE_NAME = "warehouse.test"
+CATALOGUE_NAME = "catalogue.internal"
+REWRITES = 100
 QUOTA_MIB = 32
 # The users of the applications in greedy.py.
 FILLER, LOCKED_OUT = "reports", "legacy"
@@ -79,6 +82,7 @@ class Deployment:
         self.monitor = Host("monitor", box.home / "monitor", box.environment)
         self.shared_disk = Disk(box, "servers")
         self._replacements = itertools.count(1)
+        (box.home / "published/news").mkdir(parents=True)
         self.nodes = {place: self._new_node(place, place, int(place.removeprefix("m"))) for place in PLACES}
         box.replace_file("/etc/hosts", "")
         self._publish_addresses()
@@ -107,6 +111,7 @@ class Deployment:
         values = {"SITE": SITE, "HOME": laptop.home, "LAPTOP": self.bridge.gateway, "WAREHOUSE": WAREHOUSE_NAME}
         for file in shutil.copytree(HERE / "config/mesh", laptop.home / "config").iterdir():
             file.write_text(Template(file.read_text()).substitute(values))
+        self._import_rewrites()
         self.apply("--wait")
         for place in PLACES:
             self.start_instances(place)
@@ -125,6 +130,15 @@ class Deployment:
         self.portal.sign_in(first, self.nodes[AGENT])
         for program in ("visitors", "staff", "orders"):
             self.clients.start(program, laptop, PLACES)
+
+    def _import_rewrites(self) -> None:
+        """Adds the redirects of the former catalogue, which nginx used to serve, to the listener on port 80."""
+        rules = "".join(f"rewrite ^/shelf{it}/(.*)$ /items/{it}/$1 permanent;\n" for it in range(REWRITES))
+        file = self.laptop.write("catalogue.conf", f"server {{ listen 80; server_name {CATALOGUE_NAME};\n{rules}}}\n")
+        documents = yaml.safe_load_all(self.laptop.skein("import", "nginx", file))
+        [host] = [it for it in documents if it["kind"] == "VirtualHost"]
+        host |= {"listeners": ["http"], "domains": [CATALOGUE_NAME]}
+        self.laptop.write("config/catalogue.yaml", yaml.safe_dump(host))
 
     def operate(self, *arguments: object) -> str:
         """Runs a command of the operator, with patience for a busy test machine."""
@@ -219,7 +233,7 @@ class Deployment:
     def _new_node(self, place: str, name: str, number: int) -> Node:
         machine = Machine(self.bridge, number, name)
         flags = (*SERVER_FLAGS, f"--tls-san={own_name(machine.address)}") if place in SERVERS else ()
-        flags += (f"--dns-servers={self._resolver}:53",)
+        flags += (f"--dns-servers={self._resolver}:53", f"--files-root={self.laptop.home / 'published'}")
         node = Node(machine, f"--config={HERE / 'config/node.yaml'}", f"--files-root={SITE}", *flags, supervised=True)
         return self.shared_disk.attach(node) if place in SERVERS else node
 

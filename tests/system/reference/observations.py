@@ -11,7 +11,7 @@ from harness.checks import check, check_equal, until
 # The clients send requests there that must be refused, and the dashboard is right to point that out.
 REFUSING = re.compile(
     r"listener:.*|virtual_host:default/(redirect|shop|service:(web|api))"
-    r"|cluster:default/service:(web|api)|route:default/(shop/2|(redirect|service:(web|api))/0)"
+    r"|cluster:default/service:(web|api)|route:default/(shop/2|redirect/[01]|service:(web|api)/0)"
 )
 # These describe the last minutes, in which the steps have stopped servers and reverted a roll-out on purpose.
 OF_EARLIER_STEPS = {"leader-changes", "store-calls-failing", "rollout-reverted"}

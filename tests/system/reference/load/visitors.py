@@ -3,15 +3,20 @@
 
 import gzip
 import http.client
+import itertools
 import json
 import ssl
+import time
 from contextlib import closing, suppress
+from pathlib import Path
 
 from harness.checks import check
 from steady import TIMEOUT_SECONDS, Send, address_of, fetch, require, run
 
 DOMAIN = "shop.internal"
 ORIGIN = "https://app.internal"
+# Enough for one of two workers to keep the lookup, and then to use it.
+NEWS_REQUESTS = 5
 TLS = ssl.create_default_context(cafile="site-root.pem")
 
 
@@ -103,14 +108,45 @@ def customer(place: str) -> Send:
     return send
 
 
+def news(place: str) -> Send:
+    """A static file that is missing, published, replaced and deleted, and is requested often enough to be cached."""
+    file, editions = Path(f"published/news/{place}.txt"), itertools.count()
+
+    def read() -> str | None:
+        with closing(Connection(place, 80)) as connection:
+            connection.request("GET", f"/news/{file.name}", headers={"host": "store.internal"})
+            response = connection.getresponse()
+            check(response.status in {200, 404}, f"status {response.status}")
+            return response.read().decode() if response.status == 200 else None
+
+    def send() -> None:
+        number = next(editions)
+        edition = f"edition {number}" if number % 3 else None
+        if edition:
+            file.with_suffix(".new").write_text(edition)
+            file.with_suffix(".new").replace(file)
+        else:
+            file.unlink(missing_ok=True)
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        for _ in range(NEWS_REQUESTS):
+            while (served := read()) != edition:
+                require(time.monotonic() < deadline, f"{file.name} is still {served!r} instead of {edition!r}")
+                time.sleep(0.05)
+
+    return send
+
+
 def port_80(place: str) -> Send:
-    """The listener's redirect to HTTPS, a route's redirect, and a path that a filter denies."""
+    """The listener's redirect to HTTPS, a route's redirect, an imported rewrite, and a path that a filter denies."""
 
     def send() -> None:
         for host, status in ((DOMAIN, 308), ("store.internal", 301)):
             with closing(Connection(place, 80)) as connection:
                 headers, _ = fetch(connection, "/cart", status, {"host": host})
             require(headers["location"] == f"https://{DOMAIN}/cart", f"redirected to {headers['location']}")
+        with closing(Connection(place, 80)) as connection:
+            headers, _ = fetch(connection, "/shelf73/teapot?size=2", 301, {"host": "catalogue.internal"})
+        require(headers["location"].endswith("/items/73/teapot?size=2"), f"redirected to {headers['location']}")
         with closing(Connection(place, 80)) as connection:
             _, error = fetch(connection, "/admin", 403, {"host": "store.internal"})
         require(b"<title>Forbidden</title>" in error, f"the error page is {error!r}")
@@ -119,4 +155,4 @@ def port_80(place: str) -> Send:
 
 
 if __name__ == "__main__":
-    run({"page": page, "partner": partner, "customer": customer, "port-80": port_80})
+    run({"page": page, "partner": partner, "customer": customer, "news": news, "port-80": port_80})

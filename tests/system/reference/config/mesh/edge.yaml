@@ -21,7 +21,10 @@ domains: [store.internal]
 filters:
   - authorize: { deny: [{ path_prefix: /admin }] }
 error_pages: [{ statuses: [403], file: { root: $SITE, path: /403.html } }]
-routes: [{ redirect: { scheme: https, host: shop.internal } }]
+routes:
+  - match: { path_prefix: /news }
+    files: { root: $HOME/published }
+  - redirect: { scheme: https, host: shop.internal }
 ---
 kind: VirtualHost
 name: shop
