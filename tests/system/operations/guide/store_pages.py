@@ -109,9 +109,6 @@ def install_prometheus(world: World) -> None:
     program = shutil.which("prometheus")
     world.laptop.install("/usr/lib/systemd/system/prometheus.service", PROMETHEUS_UNIT.format(program=program))
     world.laptop.root.run("sh", "-ec", INSTALL_PROMETHEUS)
-    # The stand-in for systemctl has no log levels.
-    unit = re.sub(r"(?m)^(Standard|Syslog|LogLevel).*\n", "", (ROOT / "packaging/skein-renew@.service").read_text())
-    world.laptop.install("/etc/systemd/system/skein-renew@.service", unit)
 
 
 def check_scrapes(world: World) -> None:

@@ -38,7 +38,7 @@ IMPLEMENTED = re.compile(
 IGNORED = re.compile(
     r"Description|Documentation|After|Before|(Protect|Private|Restrict|SystemCall|Limit|StartLimit|On)\w+|RemoveIPC"
     r"|ReadWritePaths|LockPersonality|MemoryDenyWriteExecute|WatchdogSec|TimeoutStartSec|NotifyAccess|Persistent"
-    r"|RandomizedDelaySec|AccuracySec"
+    r"|RandomizedDelaySec|AccuracySec|Standard(Output|Error)|SyslogLevel|LogLevelMax"
 )
 # Above the range that a process receives its descriptors in.
 FIRST_STORED = 200
