@@ -19,7 +19,6 @@ from .terminal import Step, Terminal
 # A prompt, a command with its here-document, and the output up to the next prompt.
 PROMPTED = re.compile(r"(\w+)\$ (.*<<EOF\n(?:.*\n)*?EOF\n|.*\n)((?:(?!\w+\$ ).*\n)*)")
 STARTS_NODE = re.compile(r"(sudo )?skein (init|join)\b")
-STARTS_UNIT = "sudo systemctl enable --now skein"
 TOKEN = re.compile(r"skein1_[\w-]+(?=\s)")
 EXAMPLE_TOKEN = "skein1_…"
 
@@ -64,8 +63,6 @@ class Reader:
             shell.run_once(Step(typed, step.output))
             if token := TOKEN.search(shell.shell.output(), start):
                 self.token = token[0]
-            if typed.startswith(STARTS_UNIT):
-                until(f"{machine} is ready", Node(shell.host).is_ready)
 
     def stop_nodes(self) -> None:
         """Presses Ctrl-C in each node's shell."""

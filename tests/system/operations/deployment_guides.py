@@ -17,7 +17,7 @@ from harness.checks import check_equal, confirm, eventually, passed
 from harness.client import request
 from harness.hosts import Host
 from harness.machines import Bridge, Machine
-from harness.manual import EXAMPLE_TOKEN, Command, Reader, code_blocks, follow_pages, prompted
+from harness.manual import EXAMPLE_TOKEN, PROMPTED, Command, Reader, code_blocks, follow_pages, prompted
 from harness.paths import ROOT
 from harness.sandbox import sandbox
 from harness.servers import Server
@@ -36,10 +36,16 @@ install -d -m 700 -o skein -g skein /var/lib/skein
 setpriv --reuid=skein --regid=skein --clear-groups skein $SKEIN_COMMAND --config /etc/skein/node.yaml >unit.log 2>&1 &
 """,
 }
+HOSTS = {name: f"10.0.0.{it}" for it in (1, 2, 3) for name in (f"m{it}", f"node{it}.example.com")}
+REGISTERED_SITE = """\
+{ kind: VirtualHost, name: shop, domains: ["*"], routes: [to: shop] }
+---
+{ kind: Cluster, name: shop, service: shop }
+"""
 
 
 def server(bridge: Bridge, number: int, name: str = "", has_package: bool = True) -> Server:
-    machine = Server(bridge, number, name, {f"node{it}.example.com": f"10.0.0.{it}" for it in (1, 2, 3)})
+    machine = Server(bridge, number, name, HOSTS)
     if has_package:
         machine.root.run("apt", "install", "skein")
     return machine
@@ -57,23 +63,35 @@ def check_served(machines: Sequence[Machine], text: str, **options: str) -> None
         check_equal(f"the response of {machine.name}", request(f"http://{machine.address}:8080/", **options).text, text)
 
 
-def deployment(bridge: Bridge) -> None:
-    *steps, [move_aside], systemd = map(prompted, code_blocks("start/deployment.md", {}))
-    nodes, laptop = [server(bridge, it) for it in (1, 2, 3, 9)], server(bridge, 100, "laptop", has_package=False)
+def commands_of(page: str) -> list[list[Command]]:
+    """The blocks of a page whose prompts name machines."""
+    return [prompted(it) for it in code_blocks(page, {}) if PROMPTED.match(it)]
+
+
+def init_and_join(bridge: Bridge) -> None:
+    """Also adds an agent and an application's user to that mesh, as their reference pages show."""
+    start, log_in, [move_aside] = commands_of("start/init-and-join.md")
+    [add_agent], [add_user, write] = commands_of("operate/agents.md"), commands_of("operate/identity.md")
+    [edge_listener] = [it for it in code_blocks("operate/agents.md", {}) if it.startswith("kind: Listener")]
+    *servers, agent = [server(bridge, it) for it in (1, 2, 3, 9)]
+    laptop = server(bridge, 100, "laptop", has_package=False)
+    reader = Reader([*servers, agent, laptop])
+    reader.follow([*start, *log_in, *add_agent, *add_user, *write])
+    wait_until_synced(laptop, 4)
+
+    laptop.skein("apply", "--wait", "-f", "-", stdin=f"{edge_listener}---\n{REGISTERED_SITE}")
     bridge.box.ip(f"address add 10.0.0.7/24 dev {Bridge.DEVICE}")
     Upstream("shop", "10.0.0.7", 3000)
-    reader = Reader([*nodes, laptop])
-    for step in steps:
-        reader.follow(step)
-    wait_until_synced(laptop, 4)
-    check_served(nodes, "shop")
+    as_shop = ("--endpoints=https://m1:2379", "--cacert=ca.pem", "--user=shop", "--password-file=shop.password")
+    laptop.start("register", "skein", "register", "shop", "10.0.0.7:3000", *as_shop).wait_for("registered")
+    site = f"http://{agent.address}:8080/"
+    eventually("the labelled agent serves the endpoint that the user registered", lambda: request(site).text == "shop")
     check_equal("the application's key", laptop.skein("get", "shop/workers").strip(), "4")
 
     reader.stop_nodes()
-    reader.follow(Command(it.name, move_aside.step) for it in nodes)
-    reader.follow([*systemd, *(Command("m3", it.step) for it in systemd if it.machine == "m2")])
-    wait_until_synced(nodes[2], 3, "sudo")
-    confirm(nodes[2].attempt("sudo", "skein", "get", "shop/workers").returncode == 4, "the units form a new mesh")
+    reader.follow([*(Command(it.name, move_aside.step) for it in (*servers, agent)), *start])
+    wait_until_synced(servers[2], 3, "sudo")
+    confirm(servers[2].attempt("sudo", "skein", "get", "shop/workers").returncode == 4, "starting over makes a new mesh")
 
 
 def manual_setup(bridge: Bridge) -> None:
@@ -142,7 +160,7 @@ def beside_the_demo(bridge: Bridge) -> None:
 
 
 GUIDES = {
-    "docs/start/deployment.md": deployment,
+    "docs/start/init-and-join.md": init_and_join,
     "docs/start/manual-setup.md": manual_setup,
     "docs/start/provisioning.md": provisioning,
     "docs/start/serve.md": serve,

@@ -1,4 +1,4 @@
-"""The machines and what runs on them, set up as docs/start/deployment.md describes."""
+"""The machines and what runs on them, set up as docs/start/init-and-join.md describes."""
 
 import itertools
 import json

@@ -120,7 +120,7 @@ class Testbed:
         return server
 
     def found(self) -> None:
-        """Follows docs/start/deployment.md."""
+        """Follows docs/start/init-and-join.md."""
         first, *others = self.servers
         first.start("init")
         command = "token", "create", "--role=server", "--uses=2"
