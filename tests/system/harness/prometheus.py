@@ -33,7 +33,7 @@ class Prometheus:
         config, alerts = (MONITORING / "prometheus.yml").read_text(), rules.read_text()
         config, count = re.subn(r"targets: .*", f"targets: {json.dumps(targets)}", config)
         check(count == 1, "prometheus.yml must have one list of targets")
-        manual = "".join(code_blocks("operate/observability.md", {"/var/lib/prometheus": host.home}))
+        manual = "".join(code_blocks("guide/monitoring.md", {"/var/lib/prometheus": host.home}))
         config += re.search(r"(?s) +scheme: https.*?key\.pem\n", manual)[0]
         if interval:
             config = re.sub(r"_interval: \w+", f"_interval: {interval}", config)
