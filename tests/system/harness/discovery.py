@@ -9,7 +9,8 @@ from pathlib import Path
 
 from .programs import Need
 
-TIERS = ("ci", "long")
+TIERS = ("ci", "middle", "long")
+MIDDLE_SECONDS = 60
 AREAS = ("store", "proxy", "tls", "services", "changes", "imports", "xds", "operations", "compat", "harness")
 DECLARATION = re.compile(r"# (tier|area|summary|needs|takes|timeout|alone|part-of): (.+)")
 BUILD_DIRECTORIES = {"target", "node_modules", "__pycache__"}
@@ -19,7 +20,7 @@ BUILD_DIRECTORIES = {"target", "node_modules", "__pycache__"}
 class Check:
     name: str
     path: Path
-    tier: str
+    is_in_ci: bool
     areas: list[str]
     summary: str
     needs: list[Need]
@@ -30,6 +31,12 @@ class Check:
     @property
     def runs_cargo(self) -> bool:
         return any(need.name == "cargo" for need in self.needs)
+
+    @property
+    def tier(self) -> str:
+        if self.is_in_ci:
+            return "ci"
+        return "long" if self.usual_seconds > MIDDLE_SECONDS or self.runs_cargo or self.runs_alone else "middle"
 
 
 def discover(tests: Path) -> tuple[list[Check], list[str]]:
@@ -69,7 +76,7 @@ def _scripts(tests: Path) -> Iterator[tuple[Path, dict[str, str]]]:
 
 
 def _parse(path: Path, fields: dict[str, str]) -> Check:
-    if fields.get("tier") not in TIERS:
+    if fields.get("tier") not in ("ci", "long"):
         raise ValueError("it is in no tier; declare `# tier: ci`, `# tier: long` or `# part-of: CHECK`")
     if "summary" not in fields:
         raise ValueError("it has no `# summary:`")
@@ -81,7 +88,7 @@ def _parse(path: Path, fields: dict[str, str]) -> Check:
     return Check(
         name=(path.parent.name if path.stem == "main" else path.stem).replace("_", "-"),
         path=path,
-        tier=fields["tier"],
+        is_in_ci=fields["tier"] == "ci",
         areas=areas,
         summary=fields["summary"],
         needs=[Need.parse(it) for it in fields.get("needs", "").split()],

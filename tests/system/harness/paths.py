@@ -9,4 +9,4 @@ SKEIN = Path(os.environ.get("SKEIN", TARGET / "debug/skein"))
 TOOLS = TARGET / "system"
 NODE_MODULES = TOOLS / "npm/node_modules"
 LOGS = TOOLS / "logs"
-PASSES = TOOLS / "passes"
+PASSES = TOOLS / "passes.tsv"

@@ -1,13 +1,7 @@
-"""The results of checks: their report, and the passes that a resumed run keeps."""
+"""The results of checks, and their report."""
 
-import functools
-import hashlib
-import json
 import os
-from dataclasses import asdict, dataclass, field
-from pathlib import Path
-
-from .paths import PASSES
+from dataclasses import dataclass, field
 
 VERDICTS = ("passed", "failed", "skipped")
 
@@ -26,39 +20,6 @@ class Result:
     def __str__(self) -> str:
         times = f"{self.seconds:5.0f} s {self.cpu_seconds:5.0f} CPU s"
         return f"{self.verdict:<8}{times}  {self.name}{self.reason and f': {self.reason}'}"
-
-
-class Passes:
-    """The passes of one binary. Each check has its own file, so a run of other checks leaves it in place."""
-
-    def __init__(self, skein: Path) -> None:
-        self._skein = skein
-        self._binary = self._identify()
-        PASSES.mkdir(parents=True, exist_ok=True)
-
-    def find(self, name: str) -> Result | None:
-        try:
-            stored = json.loads((PASSES / name).read_text())
-        except (FileNotFoundError, ValueError):
-            return None
-        return Result(**stored | {"reason": "in an earlier run"}) if stored.pop("binary") == self._binary else None
-
-    def forget(self, name: str) -> None:
-        (PASSES / name).unlink(missing_ok=True)
-
-    def note(self, result: Result) -> None:
-        # A build may have replaced the binary during the run.
-        if result.verdict == "passed" and self._skein.exists() and self._identify() == self._binary:
-            (PASSES / result.name).write_text(json.dumps({"binary": self._binary, **asdict(result)}))
-
-    def _identify(self) -> str:
-        return _digest(self._skein, self._skein.stat().st_ctime_ns)
-
-
-@functools.cache
-def _digest(path: Path, _changed_at: int) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def report(results: list[Result]) -> None:

@@ -2,6 +2,7 @@
 # tier: ci
 # area: harness
 # summary: The runner selects, schedules, stops and resumes checks, and reports every failure, timeout and skip
+# needs: git
 """Runs a copy of the runner on made-up checks."""
 
 import shutil
@@ -89,6 +90,24 @@ def check_selection(box: Host) -> None:
         confirm("tests/a: its `# area:`" in repository.runner("--list").stderr, "a check needs a known area")
 
 
+def check_tiers(box: Host) -> None:
+    box.write("bin/cargo", "").chmod(0o755)
+    long = DECLARED.replace("tier: ci", "tier: long")
+    headers = {
+        "a": DECLARED,
+        "b": long,
+        "c": f"{long}# takes: 1m\n",
+        "d": f"{long}# takes: 61s\n",
+        "e": f"{long}# needs: cargo\n",
+        "f": f"{long}# alone: made up\n",
+    }
+    repository = Repository(box, "tiers", {name: f"{header}echo {name} >>events" for name, header in headers.items()})
+    for tiers, names in {"ci": "a", "middle": "bc", "long": "def", "middle,long": "bcdef"}.items():
+        confirm(repository.events(f"--tier={tiers}") == list(names), f"`--tier={tiers}` selects its checks")
+    confirm(repository.events("--tier=middle,long", "--tier=middle") == ["b", "c"], "the last --tier applies")
+    confirm(not repository.events("--tier=middle,typo", code=2), "an unknown tier is refused")
+
+
 def check_schedule(box: Host) -> None:
     def script(name: str, header: str, partner: str = "") -> str:
         wait = f"until grep -q +{partner} events; do sleep 0.05; done; sleep 0.3"
@@ -158,14 +177,65 @@ def check_resume(box: Host) -> None:
     confirm(repository.events("--resume") == ["a", "b"], "another binary starts from the beginning")
 
 
+def check_record(box: Host) -> None:
+    scripts = {
+        "a": f'{DECLARED}echo a >>events; echo "no data" >>"$SKEIN_SKIPPED"',
+        "b": f"{DECLARED}echo b >>events; . ./ending",
+    }
+    record = box.home / "record/passes.tsv"
+    resume = (f"--passes={record}", "--resume")
+
+    def commit(repository: Repository) -> str:
+        repository.run("git", "add", "tests")
+        repository.run("git", "-c", "user.name=A", "-c", "user.email=a@example.com", "commit", "--message=Change")
+        return repository.run("git", "rev-parse", "HEAD")[:12]
+
+    def commits() -> list[str]:
+        return [line.split("\t")[1] for line in record.read_text().splitlines()[1:]]
+
+    first, second = Repository(box, "first", scripts), Repository(box, "second", {})
+    for repository in first, second:
+        repository.run("git", "init")
+        repository.write("ending", "")
+    candidate = commit(first)
+    first.events(*resume, "a")
+    check_equal("the recorded commits", commits(), [candidate])
+    second.run("git", "fetch", first.home, "HEAD")
+    second.run("git", "checkout", "--force", "FETCH_HEAD")
+    second.write("binary", "built elsewhere")
+    confirm(second.events(*resume) == ["b"], "another clone resumes the commit with its own binary")
+    output = second.runner(*resume).stdout
+    confirm(f"a: in an earlier run, at {candidate}, with another binary" in output, "the report names that commit")
+    confirm(output.endswith("skipped: part of a (no data)\n"), "it still names the part that was skipped")
+
+    second.write("binary", "edited")
+    second.write("ending", "echo >>tests/a")
+    second.events(resume[0], "b")
+    check_equal("the commits after an edit during a run", commits(), [candidate, f"{candidate}+modified"])
+    second.write("ending", "")
+    second.write("binary", "edited again")
+    confirm(second.events(*resume) == ["a", "b"], "a commit does not stand for modified files")
+
+    fix = commit(second)
+    second.write("binary", "fixed")
+    confirm(second.events(*resume, "b") == ["b"], "a later commit runs its checks again")
+    check_equal("the commits after a fix", commits(), [f"{candidate}+modified", fix])
+
+    other = second.write("notes", "Not a record\n")
+    second.events("--passes=notes", code=2)
+    confirm(other.read_text() == "Not a record\n", "another kind of file is refused and left alone")
+
+
 def main() -> None:
     with sandbox() as box:
         check_reports(box)
         check_selection(box)
+        check_tiers(box)
         check_schedule(box)
         for how in signal.SIGINT, signal.SIGTERM:
             check_interruption(box, how)
         check_resume(box)
+        check_record(box)
 
 
 if __name__ == "__main__":
