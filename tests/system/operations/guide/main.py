@@ -2,7 +2,7 @@
 # tier: long
 # area: operations proxy services store tls changes
 # summary: The pages of docs/guide in order on one mesh, as an ordinary user with sudo, and then their Undo sections
-# needs: root ip unshare nsenter setpriv curl openssl etcdctl pebble prometheus apt dpkg-deb
+# needs: root ip nft unshare nsenter setpriv curl openssl etcdctl pebble prometheus apt dpkg-deb
 # needs: /usr/bin/python3=apt:python3 sudo=apt:sudo scp=apt:openssh-client jq=apt:jq
 # takes: 6m
 # timeout: 30m

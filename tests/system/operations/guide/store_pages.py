@@ -104,6 +104,11 @@ def check_no_ci_token(world: World) -> None:
     check_equal("the pipeline's active tokens", active, [])
 
 
+def install_browser(world: World) -> None:
+    """`skein ui` prints a further line if it cannot open one."""
+    world.laptop.install("/usr/local/bin/xdg-open", "#!/bin/sh\n", "755")
+
+
 def install_prometheus(world: World) -> None:
     """Stands in for apt, with the real program."""
     program = shutil.which("prometheus")
@@ -152,6 +157,18 @@ def check_backups(world: World) -> None:
     until("doctor accepts them", lambda: re.search(r"ok +backups", world.laptop.attempt("skein", "doctor").stdout))
 
 
+def write_after_snapshot(world: World) -> None:
+    world.laptop.skein("put", "notes/late", "not in the snapshot")
+
+
+def check_restored(world: World) -> None:
+    """The missing key shows that the store has come from the snapshot, and not from a server's old data."""
+    world.wait_until_synced()
+    notes = world.laptop.skein("get", "notes/", "--prefix")
+    check_equal("the restored keys", notes, "notes/motto\tTest your backups\n")
+    check_backups(world)
+
+
 def check_no_schedule(world: World) -> None:
     check_no_keys(world, "notes/")
     for server in world.servers:
@@ -188,6 +205,7 @@ PAGES = {
         verify_undone=check_no_ci_token,
     ),
     "monitoring.md": Page(
+        prepare=install_browser,
         not_run={
             "laptop$ sudo apt install prometheus": "the machines have no package lists",
             "laptop$ sudo apt purge --yes prometheus": "apt did not install it",
@@ -202,5 +220,9 @@ PAGES = {
         verify=check_scrapes,
         verify_undone=check_no_monitor,
     ),
-    "backups.md": Page(verify=check_backups, verify_undone=check_no_schedule),
+    "backups.md": Page(
+        before={"m1$ sudo systemctl stop skein": write_after_snapshot},
+        verify=check_restored,
+        verify_undone=check_no_schedule,
+    ),
 }
