@@ -23,3 +23,4 @@ mod samples;
 mod settings_restarts;
 mod settings_values;
 mod sticky;
+mod stopped;

@@ -226,6 +226,7 @@ impl Scope {
         let flows = (symptoms.flows.iter()).filter(|it| self.owns_resource(&it.entry));
         let clusters = (symptoms.clusters.iter()).filter(|(name, _)| self.owns(name));
         let down = (symptoms.down_endpoints.iter()).filter(|(name, _)| self.owns(name));
+        let stopped = (symptoms.stopped_services.iter()).filter(|it| self.owns(it));
         let unusable = symptoms.unusable_certificates.iter();
         let unusable = unusable.filter(|(resource, _)| self.owns_resource(resource));
         let filters = (symptoms.failed_filters.iter()).filter(|it| self.owns_resource(it));
@@ -233,6 +234,7 @@ impl Scope {
             flows: flows.map(flow).collect(),
             clusters: BTreeMap::from_iter(clusters.map(|(name, it)| (name.clone(), *it))),
             down_endpoints: BTreeMap::from_iter(down.map(|(name, it)| (name.clone(), it.clone()))),
+            stopped_services: stopped.cloned().collect(),
             unusable_certificates: unusable.cloned().collect(),
             failed_filters: filters.cloned().collect(),
             ..Symptoms::default()

@@ -8,7 +8,8 @@ use crate::view::{InstanceHealth, Outcome, ProbeRow, ServiceInstances};
 
 pub(super) fn check(facts: &Facts) -> Check {
     let mut check = Check::new("instances");
-    for service in facts.services.iter().filter(|it| is_down(it)) {
+    let down = facts.services.iter().filter(|it| is_down(it));
+    for service in down.filter(|it| !is_restarting(it)) {
         let name = service
             .name
             .strip_prefix("default/")
@@ -47,6 +48,12 @@ pub(super) fn hosts(facts: &Facts) -> Check {
         }
     }
     check
+}
+
+/// Whether one of its instances is being restarted on purpose. That ends with its `start_timeout`.
+pub(super) fn is_restarting(service: &ServiceInstances) -> bool {
+    let mut holders = service.holders.iter().flatten();
+    holders.any(|it| it.report.is_restarting && !it.report.has_exited)
 }
 
 /// A healthy worker serves no calls, so workers count only if no instance listens.

@@ -10,6 +10,7 @@ use super::check::{Check, name_nodes};
 use super::down_endpoints::DownEndpoints;
 use super::error_rate::Series;
 use super::facts::Facts;
+use super::instances::is_restarting;
 use crate::cause::Cause;
 use crate::merge::ERRORS_MIN;
 use crate::problem::{Code, resource_subject};
@@ -94,9 +95,17 @@ impl<'a> Withdrawal<'a> {
 pub(super) fn check(facts: &Facts) -> Check {
     let mut check = Check::new("traffic");
     let mut all: BTreeMap<(Code, String), (Seen, Vec<String>)> = BTreeMap::new();
+    let restarting = facts.services.iter().filter(|it| is_restarting(it));
+    let restarting = restarting.map(|it| resource_subject(&format!("Service/{}", it.name)));
+    let restarting = BTreeSet::from_iter(restarting);
     for (node, symptoms) in facts.symptoms() {
         for mut seen in judge(symptoms, facts) {
-            let key = (seen.code, resource_subject(&seen.resource));
+            let subject = resource_subject(&seen.resource);
+            // A restart takes an instance away on purpose, so only failed requests count.
+            if seen.related.is_empty() && restarting.contains(&subject) {
+                continue;
+            }
+            let key = (seen.code, subject);
             let clusters = std::mem::take(&mut seen.clusters);
             let (first, nodes) = all.entry(key).or_insert((seen, Vec::new()));
             first.clusters.extend(clusters);
@@ -253,7 +262,11 @@ fn judge_cluster(
             Code::NoHealthyEndpoint,
             format!("all {all} endpoints are down"),
         ),
-        // A Service may be scaled to zero, which matters only once it gets requests.
+        _ if symptoms.stopped_services.contains(cluster) => (
+            Code::NoHealthyEndpoint,
+            "it has no instances, so the routes to it fail".to_owned(),
+        ),
+        // Without such a route, a Service may be scaled to zero until it gets requests.
         (Some((0, _)), _) if in_a_row >= ERRORS_MIN => {
             (Code::NoHealthyEndpoint, "it has no endpoints".to_owned())
         }

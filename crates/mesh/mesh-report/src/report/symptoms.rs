@@ -29,6 +29,10 @@ pub struct Symptoms {
     /// The first few endpoints of those clusters that are down. 0.6 does not report them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub down_endpoints: BTreeMap<String, Vec<EndpointState>>,
+    /// Those of `clusters` that belong to a Service whose last instance has gone, so that the routes
+    /// of this node's listeners fail. 0.6 does not report them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub stopped_services: BTreeSet<String>,
     /// The listeners and clusters whose new certificates cannot be loaded, with the errors.
     pub unusable_certificates: Vec<(String, String)>,
     /// The resources with a filter that failed to start.

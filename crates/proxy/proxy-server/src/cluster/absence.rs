@@ -67,6 +67,11 @@ impl Absence {
         self.state.lock().lost = Some(now);
     }
 
+    /// How long ago an instance last stopped being eligible, if one ever has.
+    pub(crate) fn since_loss(&self) -> Option<Duration> {
+        self.state.lock().lost.map(|it| it.elapsed())
+    }
+
     #[inline]
     pub(crate) fn note_delivery(&self, instance_name: Option<&str>) {
         if self.has_refusals.load(Ordering::Relaxed) {

@@ -1,10 +1,12 @@
 //! The proxy's part of a node's symptoms.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use mesh_report::report::{
     Availability, EndpointState, FailureQuery, FlowErrors, Health, Symptoms,
 };
+use proxy_config::compiled::{CompiledConfig, Protocol, Split};
 
 use super::ProxyMetrics;
 use super::endpoints::EndpointEvidence;
@@ -19,13 +21,23 @@ impl ProxyMetrics {
     /// The symptoms of traffic, endpoints and certificates, given the flows with recent errors.
     pub fn symptoms(&self, flows: Vec<FlowErrors>) -> Symptoms {
         let (mut clusters, mut down) = (self.availability(&[]), BTreeMap::new());
-        let health = self.sources().health.clone();
+        let (health, mut stopped) = (self.sources().health.clone(), BTreeSet::new());
         for (key, shared) in &self.clusters(&[]) {
             if let (Some(counts), Some(set)) =
                 (clusters.get_mut(&**key), shared.endpoint_set.newest())
             {
                 let evidence = EndpointEvidence::new(shared, &health);
                 subtract_failing(counts, &evidence, &set);
+                // Until `instance_wait` has passed, calls wait for an instance to return.
+                if let Some(service) = set
+                    .cluster
+                    .service
+                    .as_ref()
+                    .filter(|_| counts.endpoints == 0)
+                    && shared.absence.since_loss() >= Some(service.instance_wait)
+                {
+                    stopped.insert(key.to_string());
+                }
                 if counts.healthy < counts.endpoints.max(1) {
                     let states = evidence.states(&set, None, EndpointState::is_down);
                     down.insert(
@@ -35,7 +47,13 @@ impl ProxyMetrics {
                 }
             }
         }
-        let used = BTreeSet::from_iter(flows.iter().filter_map(|it| it.cluster.as_deref()));
+        if !stopped.is_empty() {
+            let config = Arc::clone(&self.sources().config);
+            let routed = routed_clusters(&config);
+            stopped.retain(|key| routed.contains(key.as_str()));
+        }
+        let used = flows.iter().filter_map(|it| it.cluster.as_deref());
+        let used = BTreeSet::from_iter(used.chain(stopped.iter().map(String::as_str)));
         clusters.retain(|key, it| {
             it.healthy < it.endpoints || (it.endpoints == 0 && used.contains(key.as_str()))
         });
@@ -44,6 +62,7 @@ impl ProxyMetrics {
         clusters.truncate(LISTED_MAX);
         let clusters = BTreeMap::from_iter(clusters);
         down.retain(|key, states| clusters.contains_key(key) && !states.is_empty());
+        stopped.retain(|key| clusters.contains_key(key));
         let certificates = [
             ("Listener", self.certificates.listener_statuses()),
             ("Cluster", self.certificates.cluster_statuses()),
@@ -60,6 +79,7 @@ impl ProxyMetrics {
             flows,
             clusters,
             down_endpoints: down,
+            stopped_services: stopped,
             unusable_certificates: unusable.take(LISTED_MAX).collect(),
             ..Symptoms::default()
         };
@@ -83,6 +103,30 @@ impl ProxyMetrics {
         let counts = self.spans.counts();
         counts.failed + counts.dropped
     }
+}
+
+/// The keys of the clusters to which the listeners send their clients' traffic.
+fn routed_clusters(config: &CompiledConfig) -> BTreeSet<&str> {
+    let mut splits: Vec<&Split> = Vec::new();
+    for listener in config.listeners.values() {
+        match &listener.protocol {
+            Protocol::Http(http) => {
+                let routes = http
+                    .router
+                    .virtual_hosts()
+                    .into_iter()
+                    .flat_map(|it| it.routes());
+                splits.extend(routes.filter_map(|(_, route)| route.action.split()));
+            }
+            Protocol::Tcp(tcp) => splits.push(&tcp.to),
+            Protocol::Udp(udp) => splits.push(&udp.to),
+            Protocol::TlsPassthrough(tls) => {
+                splits.extend(tls.routes.routes().iter().map(|it| &it.to).chain(&tls.to));
+            }
+        }
+    }
+    let targets = splits.into_iter().flat_map(|it| &it.targets);
+    targets.map(|it| &*it.cluster.key).collect()
 }
 
 /// Takes the endpoints that fail their traffic out of `counts`, which go by probes and ejections.
