@@ -1,6 +1,7 @@
 //! Meshes with the built-in CA.
 
 pub(crate) mod access;
+mod admin_port;
 mod adoption;
 mod agents;
 mod anchor;

@@ -1,6 +1,7 @@
 //! What a client of the admin port may read.
 
 use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
 
 use mesh_report::view::{MonitorAccess, ViewName};
 use tls::ClientIdentity;
@@ -62,11 +63,18 @@ pub struct Denial<'a> {
     pub path: &'a str,
 }
 
+/// Resolves when the certificate of a connection's client is no longer accepted.
+pub type Revoked = Pin<Box<dyn Future<Output = ()> + Send>>;
+
 /// Decides access by the client's certificate.
 pub trait AdminGuard: Send + Sync + 'static {
     /// Called for every request, so that a revoked identity loses access on open connections too.
     /// `None` leaves the decision to the client's address.
     fn access(&self, client: &ClientIdentity) -> Option<Access>;
+
+    /// Called once for each connection, before its handshake. When the future resolves, the
+    /// connection is closed, so that the client reconnects with its renewed certificate.
+    fn revoked(&self, client: &ClientIdentity) -> Revoked;
 
     /// The name of the client's identity.
     fn name(&self, _client: &ClientIdentity) -> Option<String> {

@@ -8,6 +8,6 @@ mod pages;
 mod server;
 mod ui;
 
-pub use access::{Access, AdminGuard, Denial, VIEW_DENIED};
+pub use access::{Access, AdminGuard, Denial, Revoked, VIEW_DENIED};
 pub use pages::{AdminSource, Readiness, ViewFuture};
 pub use server::AdminServer;

@@ -113,6 +113,7 @@ impl AdminServer {
         let (source, guard) = (Arc::clone(&self.source), self.guard.clone());
         let by_address = Grant::by_address(client.ip(), self.trusts_remote_clients);
         let identity = stream.client_identity();
+        let revoked = guard.as_ref().map(|guard| guard.revoked(&identity));
         let is_open_to_loopback = self.tls.is_none() && !self.trusts_remote_clients;
         let handler = move |request: Request<Incoming>| {
             let header = |name: &str| request.headers().get(name)?.to_str().ok();
@@ -149,9 +150,11 @@ impl AdminServer {
         };
         // HTTP/2 is offered over TLS only, because protocol detection has no timeout of its own.
         // An error or timeout affects only this connection.
-        if let Some(error) = serve_http(stream, self.tls.is_some(), handler).await
-            && error.is_parse()
-        {
+        let error = tokio::select! {
+            () = revoked.unwrap_or_else(|| Box::pin(std::future::pending())) => None,
+            error = serve_http(stream, self.tls.is_some(), handler) => error,
+        };
+        if error.is_some_and(|it| it.is_parse()) {
             self.protocol_mismatches.inc();
         }
     }

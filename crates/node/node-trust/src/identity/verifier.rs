@@ -6,7 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use mesh_identity::{IdentityId, IdentityRecord, Listing, Role, SpiffeId, Trust, UntrustedServer};
-use tls::PeerCertificate;
+use tls::{ClientIdentity, PeerCertificate};
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -127,6 +127,22 @@ impl Verifier {
         Ok(record
             .filter(is_same)
             .map(|record| MeshCaller::of(Arc::new(record))))
+    }
+
+    /// Whether the root that vouched for `peer` in its handshake is still trusted.
+    pub(crate) fn trusts_root_of(&self, peer: &PeerCertificate) -> bool {
+        let trust = self.trust.borrow();
+        trust.roots().any(|it| it.fingerprint().0 == peer.root_hash)
+    }
+
+    /// Resolves once that no longer holds for the certificate of `client`, if it has one.
+    pub(crate) async fn root_dropped(self, client: ClientIdentity) {
+        let mut trust = self.trust.clone();
+        while (client.certificate()).is_none_or(|peer| self.trusts_root_of(peer)) {
+            if trust.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
     }
 
     /// Resolves once the identity of `peer` is rejected. Each connection polls this while it is open.

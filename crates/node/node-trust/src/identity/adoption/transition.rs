@@ -145,4 +145,8 @@ impl AdminGuard for AdminBypass {
         }
         self.guard.access(client)
     }
+
+    fn revoked(&self, client: &ClientIdentity) -> Revoked {
+        self.guard.revoked(client)
+    }
 }

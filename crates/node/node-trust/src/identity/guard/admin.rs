@@ -1,6 +1,6 @@
 //! The guard of the admin port.
 
-use admin::{Access, AdminGuard};
+use admin::{Access, AdminGuard, Revoked};
 use mesh_identity::{IdentityId, Role};
 use tls::{ClientIdentity, PeerCertificate};
 
@@ -16,6 +16,10 @@ pub struct AdminPortGuard {
 
 impl AdminPortGuard {
     fn access_of(&self, peer: &PeerCertificate) -> Option<Access> {
+        // A handshake that began before its root was dropped can complete afterwards.
+        if !self.verifier.trusts_root_of(peer) {
+            return None;
+        }
         let role = match self.verifier.verify(peer) {
             Verdict::Registered(caller) => caller.role(),
             Verdict::ListedServer => Role::Server,
@@ -43,6 +47,10 @@ impl AdminGuard for AdminPortGuard {
             None if self.public_metrics => Access::Metrics,
             None => Access::Health,
         })
+    }
+
+    fn revoked(&self, client: &ClientIdentity) -> Revoked {
+        Box::pin(self.verifier.clone().root_dropped(client.clone()))
     }
 
     fn name(&self, client: &ClientIdentity) -> Option<String> {
