@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
@@ -126,4 +127,37 @@ fn an_agent_is_ready_again_if_its_removal_ends_with_the_server() {
     let agent = &mesh.nodes[survivor.expect("a removal was interrupted")];
     until("it is ready again", || readiness(agent) == 200);
     assert!(mesh.identity_of(&agent.name).is_some());
+}
+
+#[test]
+fn a_removed_node_keeps_its_access_for_its_drain_delay() {
+    // Longer than a command's timeout, and than a node waits for a lock-out without a delay.
+    const DELAY: Duration = Duration::from_secs(13);
+    real_timeouts();
+    let mut mesh = SecureMesh::for_services(2);
+    let joining = ["agent", "server"].map(|role| {
+        let token = mesh.token(role, &[]);
+        let node = mesh.prepare_join(&token);
+        mesh.add(node.with(&["--drain-delay", "13s"]))
+    });
+    mesh.apply("[{kind: Service, name: api}, {kind: Service, name: web, nodes: all}]");
+    let upstream = Upstream::start("api", (Ipv4Addr::LOCALHOST, 0));
+    let first = &mesh.nodes[0];
+    let _instance = first.instance("api", upstream.address.port(), &[]);
+    for removed in joining.map(|index| &mesh.nodes[index]) {
+        let caller = removed.connect_as("web", removed.service_proxy());
+        let call = || caller.request("GET", "http://api.skein/", &[]).status;
+        until("it reaches the Service", || call() == 200);
+        let started = Instant::now();
+        std::thread::scope(|scope| {
+            scope.spawn(|| first.skein(&["member", "remove", &removed.name]).ok());
+            until("it is unready", || readiness(removed) == 503);
+            until("it is locked out", || {
+                assert_eq!(readiness(removed), 503);
+                call() != 200
+            });
+            // A slow machine can only lengthen this.
+            assert!(started.elapsed() >= DELAY);
+        });
+    }
 }

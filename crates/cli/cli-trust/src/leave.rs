@@ -15,7 +15,7 @@ use mesh_identity::Role;
 use model::NodeName;
 use serde::Serialize;
 
-use super::registry;
+use super::service;
 
 /// Remove this machine's agent from the mesh
 #[derive(Debug, clap::Args)]
@@ -51,7 +51,7 @@ impl Leave {
             let agent = Arc::new(agent);
             let session = Session::of_identity(Arc::clone(&agent), &self.options)?;
             // The removal closes this connection, possibly before the response.
-            if let Err(mut error) = registry::remove(&session, &profile.id.to_string()).await
+            if let Err(mut error) = service::remove_node(&session, &profile.id.to_string()).await
                 && !matches!(agent.renew_unless_removed().await, Ok(false))
             {
                 quorum::explain_in(&session, &mut error).await;

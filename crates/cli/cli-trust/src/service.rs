@@ -2,8 +2,10 @@
 
 use cli_base::client::session::Session;
 use cli_base::error::{CommandError, ErrorKind};
+use control_api::identity::RemoveIdentityRequest;
 use control_api::identity::fleet_client::FleetClient;
 use control_api::identity::identity_client::IdentityClient;
+use mesh_identity::REMOVAL_DELAY_MAX;
 use store_client::{CallChannel, ClientError};
 use tonic::{Code, Response, Status};
 
@@ -25,6 +27,17 @@ pub async fn write<T>(
     let call = |channel| call(IdentityClient::new(channel));
     let response = session.store().write(call).await;
     response.map(Response::into_inner).map_err(command_error)
+}
+
+/// Removes the node `id`. The response comes only after the node's drain delay.
+pub async fn remove_node(session: &Session, id: &str) -> Result<(), CommandError> {
+    let call = async |channel| {
+        let request = RemoveIdentityRequest { id: id.to_owned() };
+        IdentityClient::new(channel).remove_identity(request).await
+    };
+    let deadline = session.timeout().saturating_add(REMOVAL_DELAY_MAX);
+    let response = session.store().with_deadline(deadline).write(call).await;
+    response.map(drop).map_err(command_error)
 }
 
 /// Like [`write()`], for the `Fleet` service.

@@ -45,7 +45,7 @@ pub use key::{Fingerprint, InvalidKey, KeyPair, Proof, PublicKey};
 pub use provisioning::{Provisioned, ProvisioningOptions};
 pub use record::{Addresses, IdentityRecord, Labels};
 pub use recovery::{ParseRecoveryKeyError, RecoveryKey, RecoveryPublicKey};
-pub use removals::{Removal, Removals};
+pub use removals::{REMOVAL_DELAY_MAX, Removal, Removals};
 pub use rotation::{Pace, Rotation, Stage};
 pub use schedule::RenewalSchedule;
 pub use service::{ServiceCredentials, UnusableCertificate};

@@ -1,5 +1,7 @@
 //! The list of removed identities, by which nodes that have no records refuse a valid certificate.
 
+use std::time::Duration;
+
 use model::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -7,6 +9,10 @@ use crate::ca::CaRecord;
 use crate::certificate::BACKDATE_SECONDS;
 use crate::id::{IdentityId, Role};
 use crate::record::IdentityRecord;
+
+/// The longest time for which a node that is being removed keeps its access while it is unready.
+/// The node reports its own drain delay, so this also limits how long a stolen one can stall.
+pub const REMOVAL_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The number of removals that are remembered even though their certificates are useless.
 const REMOVALS_KEPT: usize = 256;

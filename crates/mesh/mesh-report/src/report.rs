@@ -113,7 +113,7 @@ pub struct ReportRequest {
     /// Selects [`Report::restart`], with the restart to request. Only servers can ask for reports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restart: Option<Box<Restart>>,
-    /// Selects [`Report::is_leaving`], with the id of an identity that is about to be removed.
+    /// Selects [`Report::removal_delay_ms`], with the id of an identity that is about to be removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub removal: Option<String>,
 }
@@ -218,9 +218,10 @@ pub struct Report {
     /// Whether the node has accepted the restart, or why not. 0.3 ignores the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restart: Option<Result<(), String>>,
-    /// Whether the node has become unready for its removal. 0.6 ignores the request.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_leaving: bool,
+    /// Set if the node has become unready for its removal, to the time that its load balancer needs
+    /// to notice. 0.6 ignores the request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub removal_delay_ms: Option<u64>,
 }
 
 impl Report {

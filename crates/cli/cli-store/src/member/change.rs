@@ -61,10 +61,10 @@ The removal is refused unless most of the remaining voters are healthy. A leader
 leadership first. Move the node's traffic and stop it before you remove it. Its id is never accepted
 again; with an empty data directory it joins as a new member.
 
-With the built-in CA, a node that still runs becomes unready. A second later it is locked out, so it
-reaches no Service, and the keys that it held are rotated. To replace a failed node, remove it and
-join with a new token. Without the built-in CA, no removal is needed: start the replacement under
-the old name with an empty data directory.")]
+With the built-in CA, a node that still runs becomes unready. After its --drain-delay, but at least
+1s and at most 30s, it is locked out, so it reaches no Service, and the keys that it held are
+rotated. To replace a failed node, remove it and join with a new token. Without the built-in CA, no
+removal is needed: start the replacement under the old name with an empty data directory.")]
 pub struct Remove {
     /// Name or id of the member or agent
     member: String,
@@ -155,7 +155,7 @@ impl MeshCommand for Remove {
             }
         }
         if let Some(node) = others.iter().find(|node| node.name == member.name) {
-            identities::remove(session, node).await?;
+            cli_trust::service::remove_node(session, &node.id).await?;
             return output.show(&ChangeReport::new("removed", &member, &members, &status));
         }
         let request = MemberRemoveRequest { id: member.id };

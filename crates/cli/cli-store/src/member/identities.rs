@@ -6,7 +6,7 @@ use cli_base::output::Output;
 use cli_trust::service;
 use control_api::identity::identity_client::IdentityClient;
 use control_api::identity::{
-    IdentityInfo, ListIdentitiesRequest, ListTokensRequest, RemoveIdentityRequest, Role, TokenState,
+    IdentityInfo, ListIdentitiesRequest, ListTokensRequest, Role, TokenState,
 };
 use store_api::etcdserverpb::Member;
 use store_client::ClientError;
@@ -45,14 +45,6 @@ pub(super) fn without_members(
 ) -> Vec<IdentityInfo> {
     nodes.retain(|node| members.iter().all(|member| member.name != node.name));
     nodes
-}
-
-pub(super) async fn remove(session: &Session, node: &IdentityInfo) -> Result<(), CommandError> {
-    let removed = service::write(session, async |mut client| {
-        let id = node.id.clone();
-        client.remove_identity(RemoveIdentityRequest { id }).await
-    });
-    removed.await.map(drop)
 }
 
 /// Warns if `node` could join again with the token that it may still have.

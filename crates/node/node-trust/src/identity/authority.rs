@@ -39,8 +39,8 @@ pub struct Authority {
 
 /// Reaches a node before it is locked out.
 pub trait RemovalNotices: Send + Sync {
-    /// Returns whether the node has become unready.
-    fn send<'a>(&'a self, node: &'a IdentityRecord) -> BoxFuture<'a, bool>;
+    /// If the node has become unready, returns the time that its load balancer needs to notice.
+    fn send<'a>(&'a self, node: &'a IdentityRecord) -> BoxFuture<'a, Option<Duration>>;
 }
 
 impl Authority {

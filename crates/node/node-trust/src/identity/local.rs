@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use mesh_gossip::KeyRing;
 use mesh_identity::{
     Certificate, Credentials, CredentialsDir, DirectoryError, Fingerprint, GossipKeys, Profile,
-    RenewalError, Trust, unix_now,
+    REMOVAL_DELAY_MAX, RenewalError, Trust, unix_now,
 };
 use mesh_link::ServerLink;
 use model::reason::Explanation;
@@ -24,7 +24,7 @@ use tokio::sync::watch;
 const REMOVED: &str = "this node was removed from the mesh and is locked out; to add it again \
                        with a new token, run `skein join --rejoin` on an agent, and on a server \
                        move its data directory aside and run `skein join`";
-/// How long after its notice a node may still be a member although it is being removed.
+/// How long after its removal delay a node may still be a member although it is being removed.
 const REMOVAL_TIME: Duration = Duration::from_secs(10);
 /// How long a call from another mesh is reported. That mesh repeats it within seconds.
 const OTHER_MESH_TIME: Duration = Duration::from_secs(15);
@@ -97,6 +97,8 @@ struct Inner {
     removed: watch::Sender<bool>,
     /// Set from the notice of a removal, or from the lock-out, until the mesh accepts the node again.
     leaving_since: watch::Sender<Option<Instant>>,
+    /// How long after that notice the lock-out is due.
+    removal_delay: Duration,
     problems: Mutex<Problems>,
     counters: Counters,
 }
@@ -147,6 +149,7 @@ impl LocalIdentity {
             tls,
             credentials: watch::Sender::new(credentials),
             removed: watch::Sender::new(false),
+            removal_delay: node.drain_delay.min(REMOVAL_DELAY_MAX),
             problems: Mutex::default(),
             counters: Counters::default(),
         }));
@@ -221,10 +224,12 @@ impl LocalIdentity {
         self.0.leaving_since.borrow().is_some()
     }
 
-    /// Takes a server's notice that it is about to remove this node.
-    pub fn expect_removal(&self) {
+    /// Takes a server's notice that it is about to remove this node. Returns how long the server
+    /// should wait for load balancers to notice.
+    pub fn expect_removal(&self) -> Duration {
         tracing::warn!("this node is being removed, and is no longer ready");
         self.0.leaving_since.send_replace(Some(Instant::now()));
+        self.0.removal_delay
     }
 
     pub(super) fn watch_leaving(&self) -> watch::Receiver<Option<Instant>> {
@@ -332,10 +337,11 @@ impl LocalIdentity {
     /// Records whether the mesh has removed this node, and logs a removal once.
     pub(super) fn set_removed(&self, is_removed: bool) {
         let was_removed = self.0.removed.send_replace(is_removed);
+        let limit = self.0.removal_delay + REMOVAL_TIME;
         self.0.leaving_since.send_if_modified(|since| match since {
             None if is_removed => since.replace(Instant::now()).is_none(),
             _ => since
-                .take_if(|it| !is_removed && (was_removed || it.elapsed() >= REMOVAL_TIME))
+                .take_if(|it| !is_removed && (was_removed || it.elapsed() >= limit))
                 .is_some(),
         });
         if is_removed && !was_removed {

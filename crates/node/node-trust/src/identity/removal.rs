@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use mesh_identity::{IdentityId, IdentityRecord, Pace, Removals, Role, record_key, unix_now};
+use mesh_identity::{
+    IdentityId, IdentityRecord, Pace, REMOVAL_DELAY_MAX, Removals, Role, record_key, unix_now,
+};
 use model::{NodeId, NodeName};
 use node_base::blocking;
 use node_base::leader::{Term, while_leader};
@@ -31,8 +33,8 @@ const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(30);
 const REVOCATION_WAIT: Duration = Duration::from_secs(3);
 /// How long a node may take to become unready. After that, it is revoked all the same.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it then keeps its access, so that a load balancer can notice.
-const UNREADY_TIME: Duration = Duration::from_secs(1);
+/// It then keeps its access for its drain delay, and at least this long.
+const REMOVAL_DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// Removes `identity`. A server also leaves the store cluster, unless that would lose the quorum.
 ///
@@ -213,9 +215,9 @@ async fn revoke(authority: &Authority, id: IdentityId) -> Result<(), Status> {
     // With a quorum, and after a server has left the store cluster, the removal is not refused.
     let identity = stored::identity(&authority.records.image().await?, id);
     if let Some(node) = identity.filter(|it| it.value.role.is_node())
-        && timeout(NOTICE_TIMEOUT, authority.notices.send(&node.value)).await == Ok(true)
+        && let Ok(Some(delay)) = timeout(NOTICE_TIMEOUT, authority.notices.send(&node.value)).await
     {
-        sleep(UNREADY_TIME).await;
+        sleep(delay.clamp(REMOVAL_DELAY_MIN, REMOVAL_DELAY_MAX)).await;
     }
     let prepare = |image: &Image| match stored::identity(image, id) {
         Some(identity) => Ok((revocation(image, &identity)?, Some(identity.value))),
