@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::harness::{CommandOutput, Mesh, command};
+use crate::harness::{CommandOutput, Mesh, SecureMesh, command};
 
 const LISTENER: &str = "{kind: Listener, name: web, bind: ':8080', protocol: http}";
 const OPEN: &str = "{kind: VirtualHost, name: shop, domains: [shop.test], filters: [], \
@@ -166,7 +166,7 @@ fn a_terminal_asks_before_a_protection_is_lost() {
 fn put_and_del_lose_no_protection_by_accident() {
     const KEY: &str = "/skein/config/default/VirtualHost/shop";
     let mesh = Mesh::start(1);
-    mesh.apply(&[LISTENER, OPEN, "{kind: Defaults, access_log: json}"].join("\n---\n"));
+    mesh.apply(&[LISTENER, OPEN, "{kind: Defaults, max_request_body: 1MiB}"].join("\n---\n"));
     mesh.skein(&["put", KEY, &closed()]).ok();
     let refused = mesh.skein(&["put", KEY, OPEN]).exits(1).stderr;
     assert!(
@@ -186,4 +186,53 @@ fn put_and_del_lose_no_protection_by_accident() {
     stored(&mesh, "Defaults/default");
     mesh.skein(&[&everything[..], &["--accept-impact"]].concat())
         .ok();
+}
+
+#[test]
+fn a_script_undoes_the_first_version_only_with_yes() {
+    let unconfirmed = Mesh::start(1);
+    unconfirmed.try_apply(OPEN, &["--confirm-within=1h"]).ok();
+    unconfirmed.skein(&["config", "rollback"]).ok();
+
+    // The second mesh starts with a version of its own.
+    for mesh in [&Mesh::start(1), &*SecureMesh::start(1)] {
+        let rollback = |words: &[&str]| mesh.skein(&[&["config", "rollback"], words].concat());
+        let first = mesh.try_apply(OPEN, &["-o", "json"]).ok().json();
+        let before = (first["config_revision"].as_u64().unwrap() - 1).to_string();
+        for words in [&[][..], &[&*before]] {
+            let refused = rollback(words).exits(2).stderr;
+            assert!(refused.contains("--yes"), "{refused}");
+        }
+        rollback(&["--dry-run"]).ok();
+
+        // The undo of a later version may delete what that one added.
+        mesh.apply("{kind: Service, name: other}");
+        assert!(rollback(&[]).ok().stdout.contains("1 deleted"));
+        stored(mesh, "VirtualHost/shop");
+        rollback(&[&before, "--yes"]).ok();
+        mesh.skein(&["config", "get", "VirtualHost/shop"]).exits(4);
+    }
+}
+
+#[test]
+fn a_deletion_is_reported_as_opening_access_only_if_it_does() {
+    const OPENS: &str = "Access that this change opens";
+    let mesh = Mesh::start(1);
+    let delete = |resource| mesh.skein(&["config", "delete", resource]);
+    let harmless = "{kind: Defaults, access_log: json, acme: {email: ops@example.com}}";
+    mesh.apply(harmless);
+    assert!(!delete("Defaults/default").ok().stderr.contains(OPENS));
+
+    mesh.apply("{kind: KeyPolicy, name: shop, prefix: shop/, values: json}");
+    mesh.skein(&["put", "shop/debug", "false"]).ok();
+    let refused = delete("KeyPolicy/shop").exits(1).stdout;
+    assert!(refused.contains("Fields that this change removes") && !refused.contains(OPENS));
+    mesh.skein(&["del", "shop/debug"]).ok();
+    assert!(!delete("KeyPolicy/shop").ok().stderr.contains(OPENS));
+
+    mesh.apply("{kind: Service, name: api}");
+    mesh.apply(&harmless.replace("json", "json, authorization: {default: deny}"));
+    let refused = delete("Defaults/default").exits(1);
+    assert!(refused.stdout.contains(OPENS), "{}", refused.stdout);
+    assert!(refused.stderr.contains("would open access"));
 }

@@ -46,7 +46,7 @@ fn it_survives_ordinary_changes_and_stays_deleted() {
     assert_eq!(applied["config_revision"], 1);
     let prune = ["--owner", "git", "--prune", "--yes"];
     mesh.try_apply(CLUSTER, &prune).ok();
-    run(&mesh, "config rollback 1").ok();
+    run(&mesh, "config rollback 1 --yes").ok();
     assert!(has_policy(&mesh));
 
     // It gives way to a user's policy for all keys, but not once it is edited.

@@ -66,7 +66,7 @@ pub(crate) struct Summary {
     created: usize,
     changed: usize,
     unchanged: usize,
-    deleted: usize,
+    pub(crate) deleted: usize,
     #[serde(skip_serializing_if = "is_zero")]
     not_compared: usize,
 }

@@ -46,7 +46,7 @@ pub(crate) struct ApplyReport {
     /// The last state of that roll-out, if the command followed it.
     pub(crate) rollout: Option<Rollout>,
     /// The version whose roll-out the change ended and undid.
-    ended_rollout: Option<u64>,
+    pub(crate) ended_rollout: Option<u64>,
     /// The version whose config a rollback restored.
     pub(crate) restored_version: Option<u64>,
     /// The Secrets whose current values a rollback keeps.
@@ -161,6 +161,11 @@ impl ApplyReport {
     /// Whether it changes a resource or ends a roll-out.
     pub(crate) fn has_effect(&self) -> bool {
         self.changes.iter().any(Change::has_effect) || self.ended_rollout.is_some()
+    }
+
+    /// Whether it deletes a resource.
+    pub(crate) fn deletes(&self) -> bool {
+        self.summary.deleted > 0
     }
 
     pub(crate) fn set_applied(&mut self, applied: Applied) {

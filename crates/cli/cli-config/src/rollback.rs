@@ -2,14 +2,20 @@
 
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::client::{history, queue};
-use cli_base::error::CommandError;
+use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::Output;
 use cli_base::prompt;
 use control_api::change;
+use proxy_config::initial_policy;
 
 use crate::report::{ApplyReport, Mode};
+use crate::selector::reference_to;
 use crate::submit;
 use crate::wait::WaitFlag;
+
+const UNCONFIRMED: &str = "this rollback undoes the first version, so it deletes every resource \
+    that you have applied; there is no terminal to ask for confirmation, so nothing was changed; \
+    preview with --dry-run, and confirm with --yes";
 
 /// Undo the last change, or restore the config of an earlier version
 #[derive(Debug, clap::Args)]
@@ -23,7 +29,8 @@ Examples:
 
 A rollback is a new version, so a second `skein config rollback` undoes the first. It goes to all
 nodes at once, and aborts an active roll-out that it undoes. It covers only the namespaces that you
-may write, or --namespace. On a terminal, it shows its plan and asks.
+may write, or --namespace. On a terminal, it shows its plan and asks. Without one, it needs --yes to
+undo the first version, which deletes the whole config.
 
 Undoing the last change restores exactly what ran before. A rollback further back keeps the current
 values of Secrets, and is refused if it loses a protection that you have not accepted.")]
@@ -70,7 +77,15 @@ impl MeshCommand for Rollback {
             self.accept.extend(shown);
             expected = Some(submit::approve(plan, "Roll back?").await?);
         }
-        let send = async || self.send(session, Mode::Applied, expected).await;
+        let send = async || {
+            if !self.yes && expected.is_none() {
+                let plan = self.send(session, Mode::DryRun, None).await?;
+                if undoes_first_version(&plan, session).await? {
+                    return Err(CommandError::usage(UNCONFIRMED));
+                }
+            }
+            self.send(session, Mode::Applied, expected).await
+        };
         let report = queue::when_free(session, output, send).await?;
         if report.staged {
             let flags = submit::ChangeFlags::following(self.wait);
@@ -104,4 +119,28 @@ impl Rollback {
         report.restored_version = Some(restored);
         Ok(report)
     }
+}
+
+/// Whether `plan` deletes resources to return to the config that the mesh was created with, which
+/// is empty or has only the initial `KeyPolicy`. Aborting a roll-out is never held up.
+async fn undoes_first_version(plan: &ApplyReport, session: &Session) -> Result<bool, CommandError> {
+    let restored = plan.restored_version.unwrap_or_default();
+    if restored > 1 || !plan.deletes() || plan.ended_rollout == Some(restored + 1) {
+        return Ok(false);
+    }
+    if restored == 0 {
+        return Ok(true);
+    }
+    let request = change::ShowRequest {
+        version: Some(restored),
+        full: false,
+    };
+    let changes = match history::show(session, request).await {
+        Ok(shown) => shown.changes,
+        // It belongs to other namespaces.
+        Err(error) if error.kind == ErrorKind::NotFound => return Ok(false),
+        Err(error) => return Err(error),
+    };
+    let policy = Some(reference_to(&initial_policy::resource().id()));
+    Ok(changes.iter().all(|it| it.resource == policy))
 }

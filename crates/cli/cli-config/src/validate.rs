@@ -156,7 +156,12 @@ impl Comparison {
             return Ok(());
         }
         let flags = acceptance::flags(&self.unaccepted);
-        let message = format!("the change would open access; if that is intended, add {flags}");
+        let harm = if self.unaccepted.iter().all(|it| acceptance::is_removal(it)) {
+            acceptance::REMOVE_FIELDS
+        } else {
+            "open access"
+        };
+        let message = format!("the change would {harm}; if that is intended, add {flags}");
         Err(CommandError::new(ErrorKind::Impact, message))
     }
 }

@@ -5,6 +5,14 @@ use mesh_report::impact::Impact;
 use mesh_report::report::Effect;
 use proxy_inspect::access::REMOVED_FIELD;
 
+/// What a change would do if all its rows are [removals](is_removal).
+pub(crate) const REMOVE_FIELDS: &str = "remove fields of the Defaults or a KeyPolicy";
+
+/// Whether the row `id` is for a removed field. If that opens access, another row reports it.
+pub(crate) fn is_removal(id: &str) -> bool {
+    id.split('-').next() == Some(REMOVED_FIELD)
+}
+
 /// The flags that accept `ids`.
 pub(crate) fn flags<'a>(ids: impl IntoIterator<Item = &'a String>) -> String {
     Vec::from_iter(ids.into_iter().map(|id| format!("--accept {id}"))).join(" ")
@@ -34,9 +42,9 @@ pub(crate) fn refusal(impact: &Impact) -> String {
     let ids = &impact.unaccepted;
     let opens = impact.access.iter().any(|it| ids.contains(&it.id));
     let fails = impact.rows.iter().any(|it| ids.contains(&it.id));
-    let removes = |id: &String| id.split('-').next() == Some(REMOVED_FIELD);
+    let removes = |id: &String| is_removal(id);
     let harm = match (opens, fails) {
-        (true, _) if ids.iter().all(removes) => "remove fields of the Defaults or a KeyPolicy",
+        (true, _) if ids.iter().all(removes) => REMOVE_FIELDS,
         _ if impact.fails_other_namespaces => "fail traffic of namespaces that you may not read",
         (true, true) => "open access, and fail or redirect traffic that succeeds today",
         (true, false) => "open access",
@@ -68,9 +76,9 @@ pub(crate) fn refusal(impact: &Impact) -> String {
 /// The warning about a change that goes ahead with harm that `--accept` does not name.
 pub(super) fn warning(impact: &Impact) -> Option<String> {
     let ids = &impact.accepted;
-    let (mut access, mut rows) = (impact.access.iter(), impact.rows.iter());
-    let opens =
-        impact.opens_other_namespaces || access.any(|it| !it.grant && !ids.contains(&it.id));
+    let (access, mut rows) = (impact.access.iter(), impact.rows.iter());
+    let lost = Vec::from_iter(access.filter(|it| !it.grant && !ids.contains(&it.id)));
+    let opens = impact.opens_other_namespaces || lost.iter().any(|it| !is_removal(&it.id));
     let fails = impact.fails_other_namespaces
         || rows.any(|it| it.effect == Effect::Fails && !ids.contains(&it.id));
     let harm = match (opens, fails) {
@@ -78,6 +86,7 @@ pub(super) fn warning(impact: &Impact) -> Option<String> {
         (true, false) => "opens access",
         (false, true) => "fails or redirects traffic that succeeded until now",
         (false, false) if impact.omits_unaccepted => "has more impact than is listed",
+        (false, false) if !lost.is_empty() => "removes fields of the Defaults or a KeyPolicy",
         (false, false) => return None,
     };
     Some(format!("warning: the change {harm}"))

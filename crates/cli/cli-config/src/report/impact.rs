@@ -5,6 +5,8 @@ use mesh_report::impact::{
     AccessRow, Impact, InstanceImpact, MergedRow, NotJudged, NotJudgedField,
 };
 
+use super::acceptance::is_removal;
+
 /// A longer description of traffic does not widen the other rows.
 const TRAFFIC_WIDTH_MAX: usize = 60;
 /// The nodes that one line names. The JSON has all.
@@ -12,27 +14,39 @@ const NAMES_MAX: usize = 5;
 /// The unjudged fields that are listed. The JSON has the others.
 const FIELDS_MAX: usize = 20;
 const ACCESS_HEADING: &str = "Access that this change opens";
+const REMOVAL_HEADING: &str = "Fields that this change removes";
 
 /// The headings, the rows, and what they leave out.
 pub(super) fn lines(impact: &Impact) -> Vec<String> {
-    let mut access = access_rows(&impact.access);
+    let [removed, mut access] = access_tables(&impact.access);
     if impact.omitted_access > 0 {
         access.push(format!("and {} more rows", impact.omitted_access));
     }
     if impact.opens_other_namespaces {
         access.push("it opens access in namespaces that you may not change".to_owned());
     }
-    let traffic = traffic(impact, !access.is_empty());
+    let traffic = traffic(impact, !access.is_empty() || !removed.is_empty());
     [
+        section(REMOVAL_HEADING, &removed),
         section(ACCESS_HEADING, &access),
         section(&impact.heading(), &traffic),
     ]
     .concat()
 }
 
-/// The table of opened access alone.
+/// The tables of removed fields and opened access alone.
 pub(crate) fn access_lines(rows: &[AccessRow]) -> Vec<String> {
-    section(ACCESS_HEADING, &access_rows(rows))
+    let [removed, access] = access_tables(rows);
+    [
+        section(REMOVAL_HEADING, &removed),
+        section(ACCESS_HEADING, &access),
+    ]
+    .concat()
+}
+
+fn access_tables(rows: &[AccessRow]) -> [Vec<String>; 2] {
+    let (removed, opened): (Vec<_>, Vec<_>) = rows.iter().partition(|it| is_removal(&it.id));
+    [access_rows(&removed), access_rows(&opened)]
 }
 
 fn section(heading: &str, body: &[String]) -> Vec<String> {
@@ -41,9 +55,9 @@ fn section(heading: &str, body: &[String]) -> Vec<String> {
     heading.into_iter().chain(indented).collect()
 }
 
-fn access_rows(rows: &[AccessRow]) -> Vec<String> {
+fn access_rows(rows: &[&AccessRow]) -> Vec<String> {
     let width = width(rows.iter().map(|row| &row.subject));
-    let line = |row: &AccessRow| {
+    let line = |row: &&AccessRow| {
         let subject = escape::inline(&row.subject);
         let id = if row.grant { "" } else { row.id.as_str() };
         with_id(format!("{subject:width$}   {}", row.text), id)

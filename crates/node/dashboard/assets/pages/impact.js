@@ -62,15 +62,23 @@ function acceptFlag(id) {
   return detail(h("span.mono", {}, `--accept ${id}`));
 }
 
+/** Whether a row is for a removed field. If that opens access, another row reports it. @param {{ id: string }} row */
+function isRemoval(row) {
+  return row.id.startsWith("removed-");
+}
+
 /** @param {Impact} impact */
 function openedAccess({ access = [], omitted_access }) {
   if (access.length === 0) return false;
+  const heading = access.every(isRemoval) ? "Fields that this change removes:" : "Access that this change opens:";
+  /** @param {{ id: string }} row */
+  const loss = (row) => badge(isRemoval(row) ? "removes" : "opens", "bad");
   const rows = table(access, (row) => `${row.id} ${row.text}`, [
-    { title: "Effect", class: "narrow", cell: (row) => (row.grant ? badge("grant", "info") : badge("opens", "bad")) },
+    { title: "Effect", class: "narrow", cell: (row) => (row.grant ? badge("grant", "info") : loss(row)) },
     { title: "Subject", cell: (row) => h("span.mono", {}, row.subject) },
     { title: "Change", cell: (row) => h("div", {}, row.text, !row.grant && acceptFlag(row.id)) },
   ]);
-  return h("div", {}, h("h3", {}, "Access that this change opens:"), rows, omitted(omitted_access, ""));
+  return h("div", {}, h("h3", {}, heading), rows, omitted(omitted_access, ""));
 }
 
 /** The conclusion, and the traffic that it rests on. @param {Impact} impact */
@@ -93,7 +101,10 @@ function verdict(impact) {
 /** @param {Impact} impact @returns {[Tone, string]} */
 function conclusion({ nodes, rows, instances, not_judged, access = [], not_judged_fields = [] }) {
   if (rows.some((row) => row.effect === "fails")) return ["bad", "Traffic that succeeded would fail or be redirected"];
-  if (access.some((row) => !row.grant)) return ["bad", "A protection would be removed, bypassed or opened to everyone"];
+  if (access.some((row) => !row.grant && !isRemoval(row))) {
+    return ["bad", "A protection would be removed, bypassed or opened to everyone"];
+  }
+  if (access.some(isRemoval)) return ["bad", "Fields of the Defaults or a KeyPolicy would be removed"];
   if (instances.length > 0) return ["info", "Instances would get new settings, whose effect a replay cannot predict"];
   if (nodes === 0) return ["warn", "No traffic could be replayed"];
   if (rows.some((row) => row.effect === "unknown")) return ["warn", "Some traffic could not be judged"];

@@ -9,7 +9,7 @@ use control_api::v1;
 use mesh_identity::Role;
 use mesh_report::impact::{Assessment, AssessmentResult, Impact, Replays};
 use mesh_report::report::{ImpactRow, ReportRequest};
-use model::ConfigRevision;
+use model::{ConfigRevision, is_application_key};
 use node_agents::feed;
 use node_base::blocking;
 use node_config::admission::{Confinement, DryRun};
@@ -20,13 +20,14 @@ use node_mesh::reports::Reporters;
 use node_observe::status::handle::StatusHandle;
 use node_trust::identity::stored;
 use parking_lot::Mutex;
-use proxy_config::Change;
 use proxy_config::analysis::IndexedSet;
 use proxy_config::migration::{migrate, readable_by_0_6, source_edition};
+use proxy_config::resource::Spec;
+use proxy_config::{Change, ResourceId};
 use proxy_inspect::access::{Opening, opened};
 use proxy_syntax::Diagnostic;
 use rollout::Accepted;
-use store_mvcc::{Caller, Image};
+use store_mvcc::{Caller, Image, KeyRange};
 use tokio::time::Instant;
 
 use crate::control::not_judged::ChangedFields;
@@ -254,8 +255,24 @@ impl Candidate {
             mod_revision: 0,
         }));
         let base = migrate(&base, source_edition(before.resources()));
-        let found = opened(IndexedSet::from(before).advanced_to(base), after);
+        let mut found = opened(IndexedSet::from(before).advanced_to(base), after);
+        found.retain(|it| !self.deletes_unused_policy(&it.resource));
         found.into_iter().map(with_permissions).collect()
+    }
+
+    /// Whether `id` is a `KeyPolicy` that is deleted while its prefix has no key to be misread.
+    fn deletes_unused_policy(&self, id: &ResourceId) -> bool {
+        let DryRun { before, after, .. } = &self.validated;
+        let Some(Spec::KeyPolicy(policy)) = before.resources().resource(id).map(|it| &it.spec)
+        else {
+            return false;
+        };
+        let range = KeyRange::prefix(policy.prefix.clone());
+        after.resources().resource(id).is_none()
+            && !self
+                .image
+                .live(&range)
+                .any(|it| is_application_key(it.key()))
     }
 
     /// Judges only the access that the change opens.

@@ -9,6 +9,9 @@ use super::findings::{Findings, Gap};
 
 /// The start of the id of a row for a field that the Defaults or a `KeyPolicy` lose.
 pub const REMOVED_FIELD: &str = "removed";
+/// The fields that restrict no client. They need no acceptance if they go with all of the Defaults,
+/// which no omission in a guide's file can cause.
+const UNPROTECTIVE_FIELDS: [&str; 3] = ["access_log", "acme", "tracing"];
 
 pub(super) fn compare(before: &ConfigSet, after: &ConfigSet, findings: &mut Findings) {
     let id = ResourceId::defaults();
@@ -36,6 +39,9 @@ pub(super) fn compare(before: &ConfigSet, after: &ConfigSet, findings: &mut Find
     // A namespace that is no longer restricted needs no grants.
     for name in (before.restricted_namespaces()).filter(|it| !after.restricts(it)) {
         removed.retain(|it| !it.starts_with(&format!("namespaces[{name}]")));
+    }
+    if spec(after).is_none() {
+        removed.retain(|it| !UNPROTECTIVE_FIELDS.contains(&it.as_str()));
     }
     for path in removed {
         let gap = Gap::lost(REMOVED_FIELD, "is removed");
