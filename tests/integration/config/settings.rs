@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Lines, SecureMesh, until};
+use crate::harness::{Lines, Mesh, SecureMesh, until};
 
 const SERVICES: &str = "{kind: Service, name: api}\n---\n\
     {kind: Service, name: legacy, instances: [{address: 'unix:/nonexistent/legacy'}]}\n";
@@ -89,4 +89,23 @@ fn settings_are_checked_compared_exported_and_shown() {
         wait_state(&mesh, "current")["instances"][0]["running"],
         good["version"]
     );
+}
+
+#[test]
+fn settings_are_deleted_by_their_manifest_after_their_files_are_gone() {
+    let (mesh, dir) = (Mesh::start(1), tempfile::tempdir().unwrap());
+    let (manifest, file) = (dir.path().join("api.yaml"), dir.path().join("app.json"));
+    let text = "[{kind: Service, name: api}, \
+                {kind: Settings, name: api, files: {app.json: {from_file: app.json}}}]";
+    let run = |words: &[&str]| mesh.skein(&[words, &["-f", manifest.to_str().unwrap()]].concat());
+    std::fs::write(&manifest, text).unwrap();
+    std::fs::write(&file, "{}").unwrap();
+    run(&["apply"]).ok();
+    std::fs::remove_file(file).unwrap();
+    run(&["apply"]).exits(3);
+    // An input that may have lost a resource still deletes nothing.
+    std::fs::write(&manifest, text.replace("kind: Service", "kinds: Service")).unwrap();
+    run(&["config", "delete"]).exits(3);
+    std::fs::write(&manifest, text).unwrap();
+    assert!(run(&["config", "delete"]).ok().stdout.contains("2 deleted"));
 }

@@ -20,6 +20,7 @@ use cli_base::output::age;
 use control_api::v1;
 use proxy_config::{
     DEFAULT_NAMESPACE, Name, Resource, ResourceId, StoredValue, defined_ids, parse_manifests,
+    parse_without_files,
 };
 use proxy_secrets::secret_warning;
 
@@ -116,6 +117,18 @@ impl Inputs {
         self.read(namespace)?.parse(&|_| None, is_empty_import)
     }
 
+    /// Like [`load`](Self::load), but without the files of Settings, which may be gone already.
+    pub(crate) fn load_for_deletion(
+        &self,
+        namespace: Option<&str>,
+    ) -> Result<Documents, CommandError> {
+        let sources = Sources {
+            skips_files: true,
+            ..self.read(namespace)?
+        };
+        sources.parse(&|_| None, |_| false)
+    }
+
     /// Reads the inputs without parsing them.
     pub(crate) fn read(&self, namespace: Option<&str>) -> Result<Sources, CommandError> {
         let namespace = namespace.map(parse_namespace).transpose()?;
@@ -126,6 +139,7 @@ impl Inputs {
             namespace,
             files,
             texts,
+            skips_files: false,
         })
     }
 }
@@ -136,6 +150,8 @@ pub(crate) struct Sources {
     namespace: Option<Name>,
     files: Files,
     texts: Vec<(String, String)>,
+    /// Whether the files that Settings name in `from_file` stay unread.
+    skips_files: bool,
 }
 
 impl Sources {
@@ -156,12 +172,17 @@ impl Sources {
             namespace,
             files,
             texts,
+            skips_files,
         } = self;
         let sources = texts.iter().map(|(source, text)| (&**source, &**text));
         let resolve = |id| resolve(id, namespace.as_ref());
         let stored = |id: &ResourceId| stored(&resolve(id.clone()));
-        let mut resources = parse_manifests(sources, &from_file::read, &stored)
-            .map_err(|diagnostics| CommandError::invalid(&diagnostics))?;
+        let parsed = if skips_files {
+            parse_without_files(sources)
+        } else {
+            parse_manifests(sources, &from_file::read, &stored)
+        };
+        let mut resources = parsed.map_err(|diagnostics| CommandError::invalid(&diagnostics))?;
         if let Some(namespace) = &namespace {
             for metadata in resources.iter_mut().map(|resource| &mut resource.metadata) {
                 if metadata.namespace.as_str() == DEFAULT_NAMESPACE {

@@ -22,3 +22,5 @@ pub(crate) mod selector;
 pub(crate) mod submit;
 pub mod validate;
 mod wait;
+
+pub use proxy_config::Kind;

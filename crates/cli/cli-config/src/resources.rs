@@ -182,7 +182,7 @@ impl MeshCommand for Delete {
         let (deletes, omissions) = if let Some(selector) = self.selector {
             (vec![selector.reference(session)?], Vec::new())
         } else {
-            let loaded = Inputs::new(self.files).load(session.namespace())?;
+            let loaded = Inputs::new(self.files).load_for_deletion(session.namespace())?;
             let ids = Vec::from_iter(loaded.resources.iter().map(proxy_config::Resource::id));
             // As with a name: the flag must not seem to limit a deletion that reaches further.
             if let Some(requested) = session.namespace()

@@ -57,7 +57,9 @@ pub use pipeline::diff::{ListenerDiff, diff};
 pub use pipeline::parse::from_file::ReadFile;
 pub use pipeline::parse::merge::{StoredValue, defined_ids};
 pub use pipeline::parse::put::parse_put;
-pub use pipeline::parse::{parse_documents, parse_manifests, parse_sources, parse_value};
+pub use pipeline::parse::{
+    parse_documents, parse_manifests, parse_sources, parse_value, parse_without_files,
+};
 pub use pipeline::schema::{JSON_SCHEMA, json_schema};
 pub use pipeline::selection::{NodeClass, Selection, SelectorTerms};
 pub use pipeline::set::{Change, ConfigSet};

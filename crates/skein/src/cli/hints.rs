@@ -4,6 +4,7 @@ use std::ffi::OsString;
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue};
+use cli_config::Kind;
 
 /// Commands and arguments that other tools have, separated by commas, and the hint for them.
 pub(super) const GUESSES: &[(&str, &str)] = &[
@@ -113,9 +114,14 @@ pub(super) fn suggest_commands(
         parent = command;
         path.push(command.get_name());
     }
+    let resource = (path == ["get"])
+        .then(|| resource(arguments, name))
+        .flatten();
     path.push(name);
     let path = path.join(" ");
-    let hint = guessed(&path).or_else(|| nested(root, &path));
+    let hint = resource
+        .or_else(|| guessed(&path))
+        .or_else(|| nested(root, &path));
     let similar = error.remove(ContextKind::SuggestedSubcommand);
     if let Some(hint) = hint {
         let tips = ContextValue::StyledStrs(vec![hint.into()]);
@@ -142,6 +148,13 @@ fn guessed(path: &str) -> Option<String> {
     Some((*hint).to_owned())
 }
 
+/// Points from `skein get Cluster app` to `skein config get`. `name` is the unexpected argument.
+fn resource(arguments: &[OsString], name: &str) -> Option<String> {
+    let mut preceding = arguments.windows(2).filter(|pair| pair[1] == name);
+    let kind: Kind = preceding.find_map(|pair| pair[0].to_str()?.parse().ok())?;
+    (!name.starts_with('-')).then(|| format!("did you mean 'skein config get {kind} {name}'?"))
+}
+
 /// Points from `skein rollback` to `skein config rollback`.
 fn nested(root: &Command, name: &str) -> Option<String> {
     let offers = |parent: &&Command| {
@@ -154,4 +167,23 @@ fn nested(root: &Command, name: &str) -> Option<String> {
         .map(|parent| format!("'skein {} {name}'", parent.get_name()))
         .collect();
     (!commands.is_empty()).then(|| format!("did you mean {}?", commands.join(" or ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn getting_a_resource_as_a_key_leads_to_config_get() {
+        let error = |line: &str| {
+            let words = Vec::from_iter(line.split(' ').map(OsString::from));
+            crate::cli::parse(&words).unwrap_err().to_string()
+        };
+        for line in ["skein get Cluster app", "skein get -o json cluster app"] {
+            assert!(error(line).contains("'skein config get Cluster app'"));
+        }
+        for line in ["skein get greeting app", "skein get Cluster --typo"] {
+            assert!(!error(line).contains("config get"), "{line}");
+        }
+    }
 }

@@ -19,7 +19,7 @@ use crate::error::CommandError;
 /// The data directory of a node without `--data-dir`.
 pub const DEFAULT_DATA_DIR: &str = "./skein-data";
 /// The data directory of the packaged service.
-const PACKAGE_DATA_DIR: &str = "/var/lib/skein";
+pub(super) const PACKAGE_DATA_DIR: &str = "/var/lib/skein";
 
 /// The limit for a connection to this machine.
 const LOCAL_CONNECT_TIMEOUT: Duration = Duration::from_millis(200);

@@ -2,6 +2,7 @@
 //!
 //! `store-client` handles failover and retries.
 
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use store_client::{CallChannel, Client, ClientOptions, Credentials};
 use tls::Dialer;
 
 use crate::client::explain;
-use crate::client::identity::{Identity, service_endpoint, skipped_directory};
+use crate::client::identity::{Identity, PACKAGE_DATA_DIR, service_endpoint, skipped_directory};
 use crate::client::keys::explain_full_store;
 use crate::client::mesh::SelectedMesh;
 use crate::client::options::Options;
@@ -101,7 +102,11 @@ fn run_boxed(
         let is_default = options.endpoints.is_empty()
             && session.tls.is_none()
             && session.endpoints == [DEFAULT_ENDPOINT];
-        if is_default && is_unreachable {
+        if is_default && tls::is_mismatch(&error.message) {
+            let package_dir = std::fs::read_dir(PACKAGE_DATA_DIR);
+            let package_error = package_dir.err().map(|it| it.kind());
+            error.message = lacks_credentials(skipped_directory(options), package_error);
+        } else if is_default && is_unreachable {
             let skipped = skipped_directory(options);
             let advice = match &skipped {
                 Some(skipped) => skipped,
@@ -125,6 +130,23 @@ fn with_service_remedy(mut error: CommandError) -> CommandError {
         error.message = error.message.replace(PERMISSION_REMEDY, &remedy);
     }
     error
+}
+
+/// The error for a user who has selected no mesh, while the default endpoint speaks TLS. Changing
+/// only the scheme would not help. `package_error` is from reading the packaged data directory.
+fn lacks_credentials(skipped: Option<String>, package_error: Option<io::ErrorKind>) -> String {
+    let remedy = match (&skipped, package_error) {
+        (Some(skipped), _) => skipped,
+        (None, Some(io::ErrorKind::PermissionDenied)) => {
+            "run the command with sudo, which uses those of the system service, or log in with \
+             `skein login TOKEN`"
+        }
+        (None, _) => {
+            "run `skein login TOKEN`, change to the directory in which the node was started, or \
+             pass its --data-dir; for a node with certificate files, pass --cacert"
+        }
+    };
+    format!("the node at {DEFAULT_ENDPOINT} requires TLS, and no credentials were found; {remedy}")
 }
 
 /// Advice for a user who has selected no mesh, and gets no response from the default endpoint.
@@ -437,6 +459,16 @@ fn mesh(channel: CallChannel) -> MeshClient<CallChannel> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sudo_is_suggested_only_beside_a_system_service() {
+        let packaged = lacks_credentials(None, Some(io::ErrorKind::PermissionDenied));
+        assert!(packaged.contains("with sudo") && !packaged.contains("https"));
+        for package_error in [None, Some(io::ErrorKind::NotFound)] {
+            let other = lacks_credentials(None, package_error);
+            assert!(other.contains("--data-dir") && !other.contains("sudo"));
+        }
+    }
 
     #[tokio::test]
     async fn a_new_mesh_is_suggested_only_if_nothing_listens() {

@@ -72,6 +72,26 @@ pub fn parse_manifests<'a>(
     read: ReadFile<'_>,
     stored: StoredValue<'_>,
 ) -> Result<Vec<Resource>, Vec<Diagnostic>> {
+    parse_inputs(sources, Some(read), stored)
+}
+
+/// Like [`parse_sources`], for a caller that needs only the names of the resources. The files of
+/// Settings are neither read nor checked, and each `from_file` yields an empty text.
+///
+/// # Errors
+/// The diagnostics of all inputs.
+pub fn parse_without_files<'a>(
+    sources: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> Result<Vec<Resource>, Vec<Diagnostic>> {
+    parse_inputs(sources, None, &|_| None)
+}
+
+fn parse_inputs<'a>(
+    sources: impl IntoIterator<Item = (&'a str, &'a str)>,
+    files: Option<ReadFile<'_>>,
+    stored: StoredValue<'_>,
+) -> Result<Vec<Resource>, Vec<Diagnostic>> {
+    let read = files.unwrap_or(&|_, _| Ok(String::new()));
     let mut resources = Vec::new();
     let (mut errors, mut limit) = (Errors::default(), ExpansionLimit::default());
     for (source, text) in sources {
@@ -80,7 +100,9 @@ pub fn parse_manifests<'a>(
         match with_root_cause(source, text, parse) {
             Ok((mut found, remaining)) => {
                 limit = remaining;
-                add_file_errors(&mut errors, source, text, &found);
+                if files.is_some() {
+                    add_file_errors(&mut errors, source, text, &found);
+                }
                 resources.append(&mut found);
             }
             Err(found) => errors.extend(found),
