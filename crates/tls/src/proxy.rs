@@ -4,6 +4,7 @@ pub(crate) mod client_policy;
 pub(crate) mod downstream;
 pub(crate) mod inspect;
 pub(crate) mod managed;
+mod pairs;
 pub(crate) mod quic;
 pub(crate) mod session;
 pub(crate) mod sni;

@@ -5,8 +5,9 @@
 
 use std::fmt;
 use std::fs::File;
+use std::hash::{Hash, Hasher};
 use std::io::Read;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Maximum file size. The bundle of all public CAs is a fifth of this.
@@ -41,9 +42,9 @@ pub struct PemSource {
 
 #[derive(Clone, PartialEq, Eq)]
 enum Location {
-    File(PathBuf),
+    File(Arc<Path>),
     /// The resource's display name, and the field's text.
-    Inline(Box<str>, Arc<str>),
+    Inline(Arc<str>, Arc<str>),
 }
 
 impl PemSource {
@@ -51,7 +52,7 @@ impl PemSource {
     pub fn new(setting: &'static str, path: impl Into<PathBuf>) -> Self {
         Self {
             setting,
-            location: Location::File(path.into()),
+            location: Location::File(path.into().into()),
         }
     }
 
@@ -77,6 +78,16 @@ impl PemSource {
             origin: self.to_string(),
             cause: cause.to_string(),
             remedy,
+        }
+    }
+}
+
+impl Hash for PemSource {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        // The name tells resources apart, and is much shorter than the text.
+        match &self.location {
+            Location::File(path) => path.hash(state),
+            Location::Inline(resource, _) => resource.hash(state),
         }
     }
 }

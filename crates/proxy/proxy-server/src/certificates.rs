@@ -7,13 +7,13 @@
 pub(crate) mod managed;
 pub(crate) mod settings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
 use parking_lot::Mutex;
-use proxy_config::compiled::{ClusterTls, CompiledConfig, ResourceName};
+use proxy_config::compiled::{ClusterTls, CompiledConfig, ListenerTls, ResourceName};
 use proxy_secrets::PrivateKeys;
 use tls::{
     ClientContext, Expiry, LoadError, ServerContext, ServerSettings, SharedTickets, TicketKeys,
@@ -50,6 +50,8 @@ pub(crate) struct Loaded {
     acceptors: BTreeMap<ResourceName, Arc<ServerContext>>,
     /// The most recently loaded acceptor of each listener, with the config it was loaded for.
     last_loaded: BTreeMap<ResourceName, TlsServer>,
+    /// The TLS listeners of the previous process that have not opened yet.
+    resumed: BTreeSet<ResourceName>,
     /// By cluster key.
     clusters: BTreeMap<Arc<str>, ClusterEntry>,
     /// The clusters that have an error.
@@ -123,6 +125,9 @@ impl Certificates {
             let acceptor = settings.and_then(|settings| match current {
                 Some(current) if *current.settings() == settings => Ok(current),
                 Some(current) => current.reconfigure(settings).map(Arc::new),
+                None if self.loaded.lock().resumed.contains(name) => {
+                    load_usable(tls, settings).map(Arc::new)
+                }
                 None => ServerContext::load(settings).map(Arc::new),
             });
             if let Ok(acceptor) = &acceptor {
@@ -137,6 +142,12 @@ impl Certificates {
         acceptors
     }
 
+    /// Records the listeners of the previous process, which open with their usable certificates.
+    pub(crate) fn set_resumed(&self, config: &CompiledConfig) {
+        let listeners = config.listeners.values().filter(|it| it.tls.is_some());
+        self.loaded.lock().resumed = listeners.map(|it| it.name.clone()).collect();
+    }
+
     /// The most recently loaded acceptor of a listener.
     pub(crate) fn last_loaded(&self, name: &ResourceName) -> Option<TlsServer> {
         self.loaded.lock().last_loaded.get(name).cloned()
@@ -148,6 +159,7 @@ impl Certificates {
         loaded
             .last_loaded
             .retain(|name, _| listeners.contains_key(name));
+        loaded.resumed.retain(|name| !listeners.contains_key(name));
         loaded.acceptors = listeners;
     }
 
@@ -225,6 +237,18 @@ impl Certificates {
         };
         loaded.clusters.values().map(status).collect()
     }
+}
+
+/// Loads the usable certificates of a listener. Fails if it would have none to present.
+fn load_usable(tls: &ListenerTls, settings: ServerSettings) -> Result<ServerContext, LoadError> {
+    let context = ServerContext::load_usable(settings)?;
+    if let (_, Some(error)) = context.reload_status() {
+        if tls.issuer.is_none() && context.expiries().is_empty() {
+            return Err(error);
+        }
+        tracing::error!(%error, "failed to load a TLS certificate; the listener serves its others");
+    }
+    Ok(context)
 }
 
 /// The status of a listener's or cluster's certificates, for metrics.

@@ -25,8 +25,12 @@ pub(crate) trait Source {
         contents: &Self::Contents,
         before: Option<(&Self::Contents, &Self::Loaded)>,
     ) -> Result<Self::Loaded, LoadError>;
-    /// The file names, for the log.
-    fn describe(&self) -> String;
+    /// Why a part of the value is missing or out of date, if one is.
+    fn partial_error(_: &Self::Loaded) -> Option<LoadError> {
+        None
+    }
+    /// The names of the files that a reload has changed, or of all if they are few, for the log.
+    fn describe(&self, before: &Self::Contents, after: &Self::Contents) -> String;
 }
 
 /// A value that can be reloaded from its source.
@@ -66,11 +70,12 @@ impl<S: Source> Reloadable<S> {
     ) -> Result<Self, LoadError> {
         let contents = source.read()?;
         let loaded = source.build(&contents, before)?;
+        let error = S::partial_error(&loaded);
         let state = State {
             loaded: Arc::new(loaded),
             contents: Arc::new(contents),
-            last_error: None,
-            reported_error: None,
+            last_error: error.clone(),
+            reported_error: error,
             reloads: 0,
         };
         Ok(Self {
@@ -105,34 +110,35 @@ impl<S: Source> Reloadable<S> {
             Ok(Some((read, loaded)))
         });
         let mut state = self.state();
-        match loaded {
-            Ok(None) => state.clear_errors(),
-            Ok(Some((contents, loaded))) => {
-                state.loaded = Arc::new(loaded);
-                state.contents = Arc::new(contents);
-                state.reloads += 1;
-                state.clear_errors();
-                tracing::info!(files = self.source.describe(), "reloaded TLS certificates");
-            }
-            Err(error) => {
-                let again = state.last_error.as_ref() == Some(&error);
-                if again && state.reported_error.as_ref() != Some(&error) {
-                    tracing::error!(%error, "failed to reload TLS certificates; the previous ones stay active");
-                    state.reported_error = Some(error.clone());
+        let is_changed = matches!(loaded, Ok(Some(_)));
+        let error = match loaded {
+            Ok(changed) => {
+                if let Some((contents, loaded)) = changed {
+                    (state.contents, state.loaded) = (Arc::new(contents), Arc::new(loaded));
                 }
-                state.last_error = Some(error);
+                S::partial_error(&state.loaded)
             }
+            Err(error) => Some(error),
+        };
+        match &error {
+            None if is_changed => {
+                state.reloads += 1;
+                let files = self.source.describe(&known, &state.contents);
+                tracing::info!(files, "reloaded TLS certificates");
+            }
+            Some(it) if state.last_error == error && state.reported_error != error => {
+                tracing::error!(error = %it, "failed to reload TLS certificates; the previous ones stay active");
+                state.reported_error = error.clone();
+            }
+            _ => {}
         }
+        if error.is_none() {
+            state.reported_error = None;
+        }
+        state.last_error = error;
     }
 
     fn state(&self) -> MutexGuard<'_, State<S>> {
         self.state.lock()
-    }
-}
-
-impl<S: Source> State<S> {
-    fn clear_errors(&mut self) {
-        self.last_error = None;
-        self.reported_error = None;
     }
 }

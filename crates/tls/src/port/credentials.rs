@@ -189,7 +189,7 @@ impl Source for Port {
         build(&self.files, contents, self.peer_host.as_ref())
     }
 
-    fn describe(&self) -> String {
+    fn describe(&self, _: &Self::Contents, _: &Self::Contents) -> String {
         FileNames(&self.files).to_string()
     }
 }

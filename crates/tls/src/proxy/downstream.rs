@@ -3,7 +3,6 @@
 //! New handshakes use the active config; established connections keep theirs. It does no I/O: the
 //! caller drives each [`Session`].
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -11,19 +10,19 @@ use rustls::ServerConfig;
 use rustls::server::NoServerSessionStorage;
 
 use crate::clock::now;
-use crate::error::advice::REISSUE;
 use crate::error::connection::TlsError;
 use crate::error::warning_limit::WarningLimit;
-use crate::load::material::{CertificatePem, roots};
+use crate::load::material::roots;
 use crate::load::pem_contents::Purpose;
 use crate::load::reload::{Reloadable, Source};
 use crate::provider::provider;
 use crate::proxy::client_policy::{HandshakePolicy, TrustedClients};
 use crate::proxy::managed::ServerCertificate;
+use crate::proxy::pairs::{self, Pair};
 use crate::proxy::session::Session;
-use crate::proxy::sni::{NamedCertificate, SniResolver};
+use crate::proxy::sni::SniResolver;
 use crate::proxy::tickets::{SharedTickets, Ticketer};
-use crate::source::{LoadError, PemSource, read, read_shared};
+use crate::source::{LoadError, PemSource, read};
 use crate::verify::ca::{ClientVerifier, ExpectedNames};
 use crate::version::{Version, versions};
 
@@ -69,21 +68,15 @@ impl fmt::Debug for ServerContext {
 /// The raw contents of the files.
 #[derive(PartialEq)]
 pub(crate) struct Contents {
-    pairs: Vec<PairContents>,
+    pairs: Vec<pairs::Read>,
     client_ca: Option<Vec<u8>>,
-}
-
-#[derive(PartialEq)]
-struct PairContents {
-    chain: Arc<[u8]>,
-    key: Arc<[u8]>,
 }
 
 /// The config built from the files.
 pub(crate) struct Loaded {
     config: Arc<ServerConfig>,
     resolver: Arc<SniResolver>,
-    expiries: Vec<Expiry>,
+    pairs: Vec<Arc<Pair>>,
     ticketer: Option<Ticketer>,
     policy: Arc<HandshakePolicy>,
 }
@@ -103,6 +96,15 @@ impl ServerContext {
     /// # Errors
     /// [`LoadError`] names the file, the cause and the remedy.
     pub fn load(settings: ServerSettings) -> Result<Self, LoadError> {
+        Self::load_usable(settings)?.refuse_unusable(&[])
+    }
+
+    /// Like [`ServerContext::load`], but leaves out each unusable certificate until a reload finds
+    /// it repaired. [`ServerContext::reload_status`] has the error.
+    ///
+    /// # Errors
+    /// The CA bundle for clients is unusable.
+    pub fn load_usable(settings: ServerSettings) -> Result<Self, LoadError> {
         Ok(Self(Reloadable::load(settings)?, WarningLimit::default()))
     }
 
@@ -111,9 +113,22 @@ impl ServerContext {
     /// version are unchanged.
     ///
     /// # Errors
-    /// As for [`ServerContext::load`].
+    /// As for [`ServerContext::load`], but a certificate that this context lists too is no error.
     pub fn reconfigure(&self, settings: ServerSettings) -> Result<Self, LoadError> {
-        Ok(Self(self.0.reconfigure(settings)?, WarningLimit::default()))
+        Self(self.0.reconfigure(settings)?, WarningLimit::default())
+            .refuse_unusable(&self.settings().certificates)
+    }
+
+    /// Fails if a certificate is unusable that is not among `known`.
+    fn refuse_unusable(self, known: &[pairs::Sources]) -> Result<Self, LoadError> {
+        for pair in &self.0.current().pairs {
+            if let Some(error) = &pair.error
+                && !known.contains(&pair.sources)
+            {
+                return Err(error.clone());
+            }
+        }
+        Ok(self)
     }
 
     /// The settings that this context was loaded with.
@@ -176,14 +191,20 @@ impl ServerContext {
         Arc::clone(&self.0.current().policy)
     }
 
-    /// Rereads the files and applies them if they changed and are valid.
+    /// Rereads the files, and applies each certificate that changed and is valid.
     pub fn reload(&self) {
         self.0.reload();
     }
 
     /// The expiry of each active certificate.
     pub fn expiries(&self) -> Vec<Expiry> {
-        self.0.current().expiries.clone()
+        let expiry = |pair: &Arc<Pair>| {
+            Some(Expiry {
+                file: pair.sources.0.location(),
+                not_after: pair.active.as_ref()?.not_after,
+            })
+        };
+        self.0.current().pairs.iter().filter_map(expiry).collect()
     }
 
     /// The number of successful reloads, and the error if the files on disk are rejected.
@@ -197,16 +218,9 @@ impl Source for ServerSettings {
     type Loaded = Loaded;
 
     fn read(&self) -> Result<Contents, LoadError> {
-        let pairs = self.certificates.iter();
-        let pairs = pairs.map(|(chain, key)| {
-            Ok(PairContents {
-                chain: read_shared(chain)?,
-                key: read_shared(key)?,
-            })
-        });
         let client_ca = self.client_auth.as_ref().map(|clients| read(&clients.ca));
         Ok(Contents {
-            pairs: pairs.collect::<Result<_, LoadError>>()?,
+            pairs: self.certificates.iter().map(pairs::read).collect(),
             client_ca: client_ca.transpose()?,
         })
     }
@@ -216,13 +230,9 @@ impl Source for ServerSettings {
         contents: &Contents,
         before: Option<(&Contents, &Loaded)>,
     ) -> Result<Loaded, LoadError> {
-        let pairs = self.load_pairs(contents, before)?;
-        let expiries = self.certificates.iter().zip(&pairs);
-        let expiries = expiries.map(|((certificate, _), pair)| Expiry {
-            file: certificate.location(),
-            not_after: pair.not_after,
-        });
-        let expiries = expiries.collect();
+        let earlier = before.map_or(&[][..], |(_, loaded)| &loaded.pairs);
+        let pairs = pairs::load(&self.certificates, &contents.pairs, earlier);
+        let active = Vec::from_iter(pairs.iter().filter_map(|it| it.active.clone()));
         let previous = before.filter(|(_, loaded)| loaded.policy.min_version == self.min_version);
         let previous = previous.and_then(|(_, loaded)| loaded.ticketer.as_ref());
         let ticketer = match self.client_auth {
@@ -231,7 +241,7 @@ impl Source for ServerSettings {
             Some(_) => None,
             None => Ticketer::new(
                 self.tickets.as_ref(),
-                pairs.iter().map(|it| it.binding),
+                active.iter().map(|it| it.binding),
                 previous,
             ),
         };
@@ -242,7 +252,7 @@ impl Source for ServerSettings {
             min_version: self.min_version,
             clients: clients.transpose()?,
         };
-        let resolver = Arc::new(SniResolver::new(pairs, self.require_sni_match));
+        let resolver = Arc::new(SniResolver::new(active, self.require_sni_match));
         let config = self.config(
             Arc::clone(&resolver),
             policy.clients.as_ref(),
@@ -251,60 +261,31 @@ impl Source for ServerSettings {
         Ok(Loaded {
             config: Arc::new(config),
             resolver,
-            expiries,
+            pairs,
             ticketer,
             policy: Arc::new(policy),
         })
     }
 
-    fn describe(&self) -> String {
-        let pairs = self.certificates.iter();
-        let mut shown: Vec<_> = pairs
-            .map(|(certificate, _)| certificate.to_string())
-            .collect();
-        shown.extend(
-            self.client_auth
-                .iter()
-                .map(|clients| clients.ca.to_string()),
-        );
-        shown.join(", ")
+    fn partial_error(loaded: &Loaded) -> Option<LoadError> {
+        loaded.pairs.iter().find_map(|it| it.error.clone())
+    }
+
+    fn describe(&self, before: &Contents, after: &Contents) -> String {
+        const NAMED_MAX: usize = 5;
+        let pairs = (self.certificates.iter()).zip(before.pairs.iter().zip(&after.pairs));
+        let pairs = pairs.filter_map(|((chain, _), (old, new))| (old != new).then_some(chain));
+        let clients = (self.client_auth.iter()).filter(|_| before.client_ca != after.client_ca);
+        let mut changed = clients.map(|it| &it.ca).chain(pairs);
+        let named = Vec::from_iter(changed.by_ref().take(NAMED_MAX).map(ToString::to_string));
+        match changed.count() {
+            0 => named.join(", "),
+            more => format!("{} and {more} more", named.join(", ")),
+        }
     }
 }
 
 impl ServerSettings {
-    /// Takes each certificate from `before` if its source had the same contents there.
-    fn load_pairs(
-        &self,
-        contents: &Contents,
-        before: Option<(&Contents, &Loaded)>,
-    ) -> Result<Vec<Arc<NamedCertificate>>, LoadError> {
-        let known = before.into_iter().flat_map(|(contents, loaded)| {
-            let locations = loaded.expiries.iter().map(|it| it.file.as_str());
-            locations.zip(contents.pairs.iter().zip(&loaded.resolver.all))
-        });
-        let known: HashMap<_, _> = known.collect();
-        let pairs = self.certificates.iter().zip(&contents.pairs);
-        let pairs = pairs.map(|((chain_source, key_source), pem)| {
-            if let Some(&(known_pem, pair)) = known.get(chain_source.location().as_str())
-                && known_pem == pem
-            {
-                return Ok(Arc::clone(pair));
-            }
-            let pem = CertificatePem {
-                chain_source,
-                key_source,
-                chain: &pem.chain,
-                key: &pem.key,
-            };
-            let pair = NamedCertificate::load(pem, now())?;
-            if !pair.has_alt_names() {
-                tracing::warn!(file = %chain_source, remedy = REISSUE, "a certificate has no subject alternative names, so no server name selects it and most clients refuse it");
-            }
-            Ok(Arc::new(pair))
-        });
-        pairs.collect()
-    }
-
     fn config(
         &self,
         resolver: Arc<SniResolver>,
@@ -353,6 +334,9 @@ impl ClientAuth {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::path::Path;
+
     use super::*;
 
     fn pair(name: &str) -> (PemSource, PemSource) {
@@ -377,6 +361,23 @@ mod tests {
     }
 
     #[test]
+    fn the_log_of_a_reload_names_only_the_first_changed_certificates() {
+        let pairs = Vec::from_iter((0..20).map(|it| pair(&format!("site-{it}.test"))));
+        let old = settings(&Vec::from_iter(&pairs));
+        let described = |renewed: std::ops::Range<usize>| {
+            let mut new = settings(&Vec::from_iter(&pairs));
+            new.certificates[renewed].fill(pair("renewed.test"));
+            old.describe(&old.read().unwrap(), &new.read().unwrap())
+        };
+        assert_eq!(described(7..8), pairs[7].0.to_string());
+        let many = described(2..20);
+        assert!(
+            many.ends_with(" and 13 more") && many.contains("site-6."),
+            "{many}"
+        );
+    }
+
+    #[test]
     fn only_changed_certificates_are_loaded_and_the_old_ones_are_released() {
         let [kept, replaced, deleted, renewed] = ["a.test", "b.test", "c.test", "b.test"].map(pair);
         let old = ServerContext::load(settings(&[&deleted, &replaced, &kept])).unwrap();
@@ -395,6 +396,55 @@ mod tests {
         for mixed in [(renewed.0, replaced.1), (replaced.0, renewed.1)] {
             let error = new.reconfigure(settings(&[&mixed])).unwrap_err();
             assert!(error.to_string().contains("does not match"), "{error}");
+        }
+    }
+
+    /// Writes a new certificate for `name` and its key to the files of `site`.
+    fn issue(folder: &Path, site: &str, name: &str) -> (PemSource, PemSource) {
+        let (chain, key) = pair(name);
+        let write = |suffix: &str, source: PemSource| {
+            let path = folder.join(format!("{site}.{suffix}"));
+            fs::write(&path, read(&source).unwrap()).unwrap();
+            PemSource::new(source.setting, path)
+        };
+        (write("crt", chain), write("key", key))
+    }
+
+    #[test]
+    fn an_unusable_file_affects_no_other_certificate() {
+        let folder = tempfile::tempdir().unwrap();
+        let folder = folder.path();
+        let [a, b] = [("a", "a.test"), ("b", "b.test")].map(|(it, name)| issue(folder, it, name));
+        let context = ServerContext::load(settings(&[&a, &b])).unwrap();
+        let has_error = |context: &ServerContext| {
+            let error = context.reload_status().1;
+            error.is_some_and(|it| it.to_string().contains("a.key"))
+        };
+
+        fs::copy(folder.join("b.key"), folder.join("a.key")).unwrap();
+        issue(folder, "b", "renewed.test");
+        context.reload();
+        assert_eq!(context.names(), ["a.test", "renewed.test"]);
+        assert!(!has_error(&context), "the certificate may follow");
+        context.reload();
+        assert!(has_error(&context));
+
+        let changed = context.reconfigure(settings(&[&pair("c.test"), &a, &b]));
+        let changed = changed.unwrap();
+        assert_eq!(changed.names(), ["c.test", "a.test", "renewed.test"]);
+        assert!(has_error(&changed));
+
+        // A new listener is refused, and one that resumes serves the others.
+        ServerContext::load(settings(&[&a, &b])).unwrap_err();
+        let resumed = ServerContext::load_usable(settings(&[&a, &b])).unwrap();
+        assert_eq!(resumed.names(), ["renewed.test"]);
+        assert!(has_error(&resumed));
+
+        issue(folder, "a", "repaired.test");
+        for context in [context, resumed] {
+            context.reload();
+            assert_eq!(context.names(), ["repaired.test", "renewed.test"]);
+            assert_eq!(context.reload_status().1, None);
         }
     }
 }

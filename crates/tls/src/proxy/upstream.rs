@@ -232,7 +232,7 @@ impl Source for ClientSettings {
         })
     }
 
-    fn describe(&self) -> String {
+    fn describe(&self, _: &Self::Contents, _: &Self::Contents) -> String {
         let identity = self.identity.iter().map(|(certificate, _)| certificate);
         let shown: Vec<_> = identity.chain(&self.ca).map(ToString::to_string).collect();
         shown.join(", ")

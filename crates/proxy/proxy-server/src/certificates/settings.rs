@@ -1,6 +1,7 @@
 //! Translates the TLS config of listeners and clusters into settings for the `tls` crate.
 
-use std::collections::BTreeMap;
+use std::cell::LazyCell;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use proxy_config::compiled::{
@@ -28,10 +29,15 @@ pub(crate) fn acceptor_settings(
         let sources = previous.listener.tls.iter().flat_map(|it| &it.certificates);
         sources.zip(&previous.context.settings().certificates)
     });
-    let opened = opened.filter_map(|(source, pair)| Some((secret_name(source)?, (source, pair))));
-    let opened: BTreeMap<_, _> = opened.collect();
-    let certificates = tls.certificates.iter().map(|source| {
-        match secret_name(source).and_then(|name| opened.get(name)) {
+    let opened = Vec::from_iter(opened);
+    // Most certificates keep their positions.
+    let by_name = LazyCell::new(|| {
+        HashMap::<_, _>::from_iter(opened.iter().map(|it| (secret_name(it.0), it)))
+    });
+    let certificates = tls.certificates.iter().enumerate().map(|(index, source)| {
+        let name = secret_name(source);
+        let earlier = opened.get(index).filter(|it| secret_name(it.0) == name);
+        match earlier.or_else(|| by_name.get(&name).copied()) {
             Some(&(known, pair)) if known == source => Ok(pair.clone()),
             _ => certificate_and_key(source, keys),
         }

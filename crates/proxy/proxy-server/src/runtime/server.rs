@@ -218,6 +218,7 @@ impl ProxyServer {
     /// to its Services wait for an instance as if one had just left.
     pub async fn resume(&self, config: Arc<CompiledConfig>) -> Vec<ListenerOutcome> {
         self.is_resuming.store(true, Ordering::Relaxed);
+        self.certificates.set_resumed(&config);
         let outcomes = self.apply(config).await;
         self.is_resuming.store(false, Ordering::Relaxed);
         outcomes

@@ -14,7 +14,9 @@ use tokio_rustls::rustls::crypto::aws_lc_rs::kx_group::{
 };
 use tokio_rustls::rustls::{ClientConfig, HandshakeKind};
 
-use crate::harness::{Backend, Client, TIMEOUT, TestProxy, config, ok, wait_for_backpressure};
+use crate::harness::{
+    Backend, Client, TIMEOUT, TestProxy, compiled, config, fresh_address, ok, wait_for_backpressure,
+};
 use crate::http2;
 use crate::pki::{Authority, Pair, connect, presented_certificate, try_connect};
 
@@ -236,6 +238,38 @@ async fn reloads_changed_files_and_rejects_invalid_ones() {
     assert_eq!(open.response().await.text(), "hi");
     let left = proxy.metric("listener_ssl_certificate_expires_in_seconds", "own.crt");
     assert!(left > 86_400.0, "{left}");
+}
+
+#[tokio::test]
+async fn after_a_restart_a_listener_opens_with_its_usable_certificates() {
+    let ca = Authority::new();
+    let [a, b] = ["a", "b"].map(|it| ca.issue(it, &[&format!("{it}.example")]));
+    std::fs::copy(&b.key, &a.key).unwrap();
+    let backend = Backend::with_body("hi").await;
+    let with = |pairs: &[&Pair]| {
+        compiled(&listener(pairs, "", &backend).replace("EDGE", &fresh_address().to_string()))
+    };
+    let empty = || TestProxy::start("kind: Defaults\nname: default\n");
+    // A listener that is new, or that has no usable certificate, stays closed.
+    let (new, alone, proxy) = (empty().await, empty().await, empty().await);
+    assert!(new.server.apply(with(&[&a, &b])).await[0].result.is_err());
+    assert!(alone.server.resume(with(&[&a])).await[0].result.is_err());
+
+    let outcomes = proxy.server.resume(with(&[&a, &b])).await;
+    assert!(outcomes[0].result.is_ok(), "{outcomes:?}");
+    let edge = outcomes[0].bind;
+    let mut client = connect(ca.client(None), edge, "b.example").await;
+    client.send(GET).await;
+    assert_eq!(client.response().await.text(), "hi");
+    assert_eq!(proxy.metric("listener_ssl_load_failed", ""), 1.0);
+
+    ca.issue("a", &["a.example"]);
+    proxy
+        .wait_for_metric("listener_ssl_reload_total", "", 1.0)
+        .await;
+    let client = connect(ca.client(None), edge, "a.example").await;
+    assert_eq!(presented_certificate(&client), leaf(&a));
+    assert_eq!(proxy.metric("listener_ssl_load_failed", ""), 0.0);
 }
 
 #[tokio::test]
