@@ -39,7 +39,7 @@ use authorization::AuthorizationSpec;
 use cluster::ClusterSpec;
 use context::{CompileContext, Output};
 use defaults::DefaultsSpec;
-use dependency::{Claim, Dependency};
+use dependency::{Claim, Dependency, IsWanted};
 use key_policy::KeyPolicySpec;
 use listener::ListenerSpec;
 use plugin::PluginSpec;
@@ -89,6 +89,13 @@ pub(crate) trait ResourceKind: DeserializeOwned + JsonSchema {
 
     /// The resources that this one refers to, with its requirements on each.
     fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>>;
+
+    /// The references whose target is wanted. A kind with long lists avoids building the others.
+    fn references_to(&self, namespace: &Arc<str>, is_wanted: IsWanted<'_>) -> Vec<Dependency<'_>> {
+        let mut all = self.references(namespace);
+        all.retain(|it| is_wanted(&it.target));
+        all
+    }
 
     /// Compiles the resource. Returns `None` if a reference is unresolved, which linking reports.
     fn compile(&self, context: &CompileContext<'_>) -> Option<Self::Compiled>;
@@ -169,6 +176,17 @@ macro_rules! kinds {
             pub fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
                 match self {
                     $(Self::$kind(spec) => spec.references(namespace),)*
+                }
+            }
+
+            /// The same, but only those whose target is wanted.
+            pub fn references_to(
+                &self,
+                namespace: &Arc<str>,
+                is_wanted: IsWanted<'_>,
+            ) -> Vec<Dependency<'_>> {
+                match self {
+                    $(Self::$kind(spec) => spec.references_to(namespace, is_wanted),)*
                 }
             }
 

@@ -159,10 +159,9 @@ fn uses(config: &IndexedSet, changed: &BTreeMap<ResourceId, [Value; 2]>) -> Vec<
     let users = changed.keys().flat_map(|id| config.referrers(id));
     for user in BTreeMap::from_iter(users.map(|it| (it.id(), it))).into_values() {
         let mut json = None;
-        for reference in user.spec.references(user.namespace()) {
-            let Some([old, new]) = changed.get(&reference.target) else {
-                continue;
-            };
+        let is_changed = |id: &ResourceId| changed.contains_key(id);
+        for reference in user.spec.references_to(user.namespace(), &is_changed) {
+            let [old, new] = &changed[&reference.target];
             let json = &*json.get_or_insert_with(|| document(user));
             let steps = reference.path.replace(']', "").replace(['.', '['], "/");
             let key = json.pointer(&format!("/{steps}/key"));

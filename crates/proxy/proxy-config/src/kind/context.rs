@@ -1,6 +1,7 @@
 //! The compiled resources of all kinds, and the view of them that one resource is compiled with.
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
@@ -50,6 +51,8 @@ pub(crate) struct CompileContext<'a> {
     /// Up to date for all earlier kinds. It holds this resource's previous output only if the
     /// resource itself is unchanged.
     pub(crate) outputs: &'a Outputs,
+    /// The resources that have changed since that previous output was compiled.
+    pub(crate) changes: &'a BTreeSet<ResourceId>,
 }
 
 impl CompileContext<'_> {

@@ -14,6 +14,9 @@ use crate::value::name::{Name, Reference};
 /// Checks a resource (first) against another (second), and returns `problem; remedy` if it fails.
 pub(crate) type PairCheck<'a> = Box<dyn Fn(&Resource, &Resource) -> Option<String> + 'a>;
 
+/// Selects references by their target.
+pub(crate) type IsWanted<'a> = &'a dyn Fn(&ResourceId) -> bool;
+
 /// A reference to another resource, which must exist.
 pub struct Dependency<'a> {
     /// The resource that is referred to.

@@ -18,10 +18,10 @@ use super::{Kind, ResourceKind};
 use crate::kind::context::CompileContext;
 use crate::kind::defaults::CompiledDefaults;
 use crate::kind::defaults::file_scope;
-use crate::kind::dependency::{Claim, ClaimKey, Dependency};
+use crate::kind::dependency::{Claim, ClaimKey, Dependency, IsWanted};
 use crate::kind::filter::FilterSpec;
 use crate::kind::resource::Metadata;
-use crate::kind::secret::{header_dependencies, secret_dependency, tsig_dependency};
+use crate::kind::secret::{header_dependencies, secret_dependency, secret_id, tsig_dependency};
 use crate::kind::split::{Targets, Traffic};
 use crate::kind::virtual_host::https_redirect;
 use crate::policy::client_connections::ClientConnectionsSpec;
@@ -37,6 +37,7 @@ use crate::validation::Validator;
 use crate::value::bind::Bind;
 use crate::value::host::Authority;
 use crate::value::is_default;
+use crate::value::name::Name;
 use crate::value::network::{Network, NetworkSet};
 use crate::value::path::EscapedSlashes;
 use crate::value::units::Time;
@@ -226,7 +227,12 @@ impl ResourceKind for ListenerSpec {
     }
 
     fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
-        let secrets = self.tls.iter().flat_map(|tls| tls.fields().secrets());
+        self.references_to(namespace, &|_| true)
+    }
+
+    fn references_to(&self, namespace: &Arc<str>, is_wanted: IsWanted<'_>) -> Vec<Dependency<'_>> {
+        let is_secret_wanted = |name: &Name| is_wanted(&secret_id(name, namespace));
+        let secrets = (self.tls.iter()).flat_map(|tls| tls.fields().secrets(is_secret_wanted));
         let mut all: Vec<_> = secrets
             .map(|secret| secret_dependency(secret, namespace))
             .chain(header_dependencies(
@@ -258,6 +264,7 @@ impl ResourceKind for ListenerSpec {
             let path = format!("routes[{index}].to");
             all.extend(route.to.references(namespace, &path, traffic, None));
         }
+        all.retain(|it| is_wanted(&it.target));
         all
     }
 
@@ -377,8 +384,10 @@ impl ListenerSpec {
         };
         let defaults = CompiledDefaults::from_outputs(context.outputs);
         let directory = defaults.inherited.acme_directory.as_ref();
+        let previous = context.own_output::<Self>();
+        let earlier = previous.as_ref().and_then(|it| it.tls.as_ref());
         tls.fields()
-            .compile(self.is_http(), directory, context)
+            .compile(self.is_http(), directory, context, earlier)
             .map(Some)
     }
 }

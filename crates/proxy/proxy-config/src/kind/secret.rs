@@ -131,14 +131,18 @@ pub(crate) fn dependency_on<'a>(
     namespace: &Arc<str>,
 ) -> Dependency<'a> {
     Dependency {
-        target: ResourceId {
-            kind: Kind::Secret,
-            name: name.within(namespace),
-        },
+        target: secret_id(name, namespace),
         written: name,
         path,
         is_namespace_local: true,
         rules: Vec::new(),
+    }
+}
+
+pub(crate) fn secret_id(name: &Name, namespace: &Arc<str>) -> ResourceId {
+    ResourceId {
+        kind: Kind::Secret,
+        name: name.within(namespace),
     }
 }
 
@@ -264,6 +268,11 @@ pub(crate) fn secret_dependency<'a>(
 }
 
 impl SecretLookup for CompileContext<'_> {
+    fn has_changed(&self, name: &Name) -> bool {
+        let id = secret_id(name, self.resource.namespace());
+        self.changes.contains(&id)
+    }
+
     fn certificate(&self, name: &Name) -> Option<CertificateSource> {
         let name = name.within(self.resource.namespace());
         let secret = self.outputs.get::<SecretSpec>(&name)?;

@@ -173,13 +173,13 @@ impl Linked {
         let mut are_defaults_stale = changes.contains(&defaults);
         for id in changes.iter().filter(|id| id.kind == Kind::Secret) {
             if trial.index.referrers(id).any(|it| *it == defaults) {
-                trial.recompile(id);
+                trial.recompile(id, changes);
                 are_defaults_stale = true;
             }
         }
         // Every resource depends on the Defaults without referring to them.
         if are_defaults_stale {
-            trial.recompile(&defaults);
+            trial.recompile(&defaults, changes);
             let old = CompiledDefaults::from_outputs(&self.outputs);
             let new = CompiledDefaults::from_outputs(&trial.outputs);
             if new.settings != old.settings {
@@ -192,7 +192,7 @@ impl Linked {
         }
         // Ids are ordered by kind, so a resource is compiled after those that it embeds.
         for id in &affected {
-            trial.recompile(id);
+            trial.recompile(id, changes);
         }
         affected.extend(
             changes
@@ -245,12 +245,12 @@ impl Linked {
         all
     }
 
-    fn recompile(&mut self, id: &ResourceId) {
+    fn recompile(&mut self, id: &ResourceId, changes: &BTreeSet<ResourceId>) {
         let Some(resource) = self.applied.resolve(id) else {
             self.warnings.remove(id);
             return;
         };
-        let output = resource.spec.compile(&self.context(&resource));
+        let output = resource.spec.compile(&self.context(&resource, changes));
         let previous = match output {
             Some(output) => self.outputs.by_id.insert(id.clone(), output),
             // A reference is unresolved, which `validate_links` reports.
@@ -258,7 +258,8 @@ impl Linked {
         };
         // Warnings do not depend on other resources, so they only change with the resource itself.
         if previous.is_none() {
-            let report = Report::collect(|at| resource.spec.lint(&self.context(&resource), at));
+            let report =
+                Report::collect(|at| resource.spec.lint(&self.context(&resource, changes), at));
             match resource.diagnostics(report.errors) {
                 warnings if warnings.is_empty() => self.warnings.remove(id),
                 warnings => self.warnings.insert(id.clone(), warnings.into()),
@@ -266,10 +267,15 @@ impl Linked {
         }
     }
 
-    fn context<'a>(&'a self, resource: &'a Resource) -> CompileContext<'a> {
+    fn context<'a>(
+        &'a self,
+        resource: &'a Resource,
+        changes: &'a BTreeSet<ResourceId>,
+    ) -> CompileContext<'a> {
         CompileContext {
             resource,
             outputs: &self.outputs,
+            changes,
         }
     }
 }

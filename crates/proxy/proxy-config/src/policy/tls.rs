@@ -165,6 +165,9 @@ pub(crate) enum SecretUse {
 
 /// Resolves the Secrets in the namespace of the resource that is being compiled.
 pub(crate) trait SecretLookup {
+    /// Whether this Secret has changed since the resource was last compiled.
+    fn has_changed(&self, name: &Name) -> bool;
+
     /// The certificate and key in this Secret, if it exists and has them.
     fn certificate(&self, name: &Name) -> Option<CertificateSource>;
 
@@ -178,8 +181,13 @@ pub(crate) trait SecretLookup {
 impl CertificateSpec {
     fn secret(&self, path: String) -> Option<SecretReference<'_>> {
         let usage = SecretUse::Certificate;
+        let name = self.secret_name()?;
+        Some(SecretReference { path, name, usage })
+    }
+
+    fn secret_name(&self) -> Option<&Name> {
         match self {
-            Self::Secret(name) => Some(SecretReference { path, name, usage }),
+            Self::Secret(name) => Some(name),
             Self::Files(_) => None,
         }
     }

@@ -220,6 +220,39 @@ fn secrets_can_replace_files() {
 }
 
 #[test]
+fn a_changed_secret_among_several_gives_the_same_listener_as_a_new_config() {
+    let named = |name: &str, pem: &str| {
+        format!(
+            "{{kind: Secret, name: {name}, certificate_chain: {pem}, private_key: {KEY}}}\n---\n"
+        )
+    };
+    let all = ["a", "b", "c"].map(|name| named(name, PEM)).concat();
+    let files = "{ certificate_chain: /a.pem, private_key: /a.key }";
+    let uses = listener("http", &format!("{{ certificates: [a, {files}, b, c] }}"));
+    let before = compiled(&set(&(all + &uses)));
+    let tls = |config: &CompiledConfig| config.listeners.values().next().unwrap().tls.clone();
+    let (target, revision) = (node("n1", &[]), model::ConfigRevision(2));
+    let renewed = "\"-----BEGIN CERTIFICATE-----\\nTUlJQw==\\n-----END CERTIFICATE-----\\n\"";
+    for name in ["a", "b", "c"] {
+        let changed = with(before.applied(), &named(name, renewed));
+        let after = compile(&changed, &target, Some(&before), revision);
+        assert_ne!(tls(&after.config), tls(&before.config));
+        assert_eq!(tls(&after.config), tls(&compiled(&changed).config));
+
+        // The unchanged listener still has its requirements on the Secret.
+        let unfit = format!("kind: Secret\nname: {name}\ntrusted_ca: {PEM}\n");
+        let after = compile(
+            &with(before.applied(), &unfit),
+            &target,
+            Some(&before),
+            revision,
+        );
+        assert!(texts(&after.rejected)[0].contains("has CAs"));
+        assert_eq!(tls(&after.config), tls(&before.config));
+    }
+}
+
+#[test]
 fn a_secret_has_one_use_and_one_namespace() {
     for (fields, expected) in [
         ("", "the Secret is empty"),

@@ -3,6 +3,7 @@
 //! It is derived from its name alone and is never stored. Each namespace has its own, so teams
 //! share no connections, limits or metrics.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Cluster, ClusterSpec};
@@ -48,7 +49,11 @@ pub(crate) fn withdrawn_cluster(
         spec: Spec::Cluster(Box::default()),
         location: None,
     };
-    let context = CompileContext { resource, outputs };
+    let context = CompileContext {
+        resource,
+        outputs,
+        changes: &BTreeSet::new(),
+    };
     ClusterSpec::default().compile(&context).map(Arc::new)
 }
 

@@ -80,6 +80,7 @@ pub fn unlinked_policy(set: &IndexedSet, services: &BTreeSet<ResourceId>) -> Pol
             }
             Spec::Authorization(spec) => {
                 let context = CompileContext {
+                    changes: &BTreeSet::new(),
                     resource,
                     outputs: &outputs,
                 };

@@ -34,10 +34,12 @@ pub(super) fn validate_links(
     };
     // A Secret can make an unchanged Settings too large.
     let mut changed_secret = None;
-    let mut dependencies = resource.spec.references(resource.namespace());
     // The applied resources are consistent, so a link between two unchanged ones holds.
-    dependencies.retain(|it| is_changed || changes.contains(&it.target));
-    for dependency in dependencies {
+    let is_affected = |target: &ResourceId| is_changed || changes.contains(target);
+    for dependency in resource
+        .spec
+        .references_to(resource.namespace(), &is_affected)
+    {
         if !is_changed && dependency.target.kind == Kind::Secret {
             changed_secret = Some(dependency.target.clone());
         }
@@ -84,7 +86,7 @@ pub(super) fn validate_links(
     if resource.kind() == Kind::VirtualHost && !linked.withdrawn_targets(resource).is_empty() {
         return rejections;
     }
-    let report = Report::collect(|at| resource.spec.verify(&linked.context(resource), at));
+    let report = Report::collect(|at| resource.spec.verify(&linked.context(resource, changes), at));
     for error in report.errors {
         let secret = changed_secret
             .as_ref()

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::validation::Validator;
 use crate::value::is_default;
+use crate::value::name::Name;
 use crate::value::tls::{AlpnName, SubjectName, TrustedCa};
 use crate::value::units::Time;
 use crate::value::url::HttpUrl;
@@ -275,9 +276,14 @@ impl ListenerTlsFields {
         }
     }
 
-    pub(crate) fn secrets(&self) -> impl Iterator<Item = SecretReference<'_>> {
+    /// Omits the certificates that are not wanted.
+    pub(crate) fn secrets(
+        &self,
+        is_wanted: impl Fn(&Name) -> bool,
+    ) -> impl Iterator<Item = SecretReference<'_>> {
         let certificates = self.certificates.iter().enumerate();
         let certificates = certificates
+            .filter(move |(_, spec)| spec.secret_name().is_some_and(&is_wanted))
             .filter_map(|(index, spec)| spec.secret(format!("tls.certificates[{index}]")));
         let path = "tls.client_certificate.trusted_ca";
         let client = self.client_certificate.as_ref();
@@ -286,12 +292,14 @@ impl ListenerTlsFields {
             .chain(self.acme.as_ref().and_then(|acme| acme.secret("tls.acme")))
     }
 
-    /// `None` if a Secret is missing. `acme_directory` is that of the Defaults.
+    /// `None` if a Secret is missing. `acme_directory` is that of the Defaults. `earlier` was
+    /// compiled from the same fields, and supplies the certificates that have not changed.
     pub(crate) fn compile(
         &self,
         is_http: bool,
         acme_directory: Option<&HttpUrl>,
         secrets: &dyn SecretLookup,
+        earlier: Option<&ListenerTls>,
     ) -> Option<ListenerTls> {
         let Self {
             certificates,
@@ -312,7 +320,13 @@ impl ListenerTlsFields {
         if is_http && alpn.iter().any(|name| &**name == "http/1.1") {
             alpn.extend(boxed_strings(OLD_HTTP_ALPN));
         }
-        let certificates = certificates.iter().map(|spec| spec.compile(secrets));
+        let certificates = certificates.iter().enumerate().map(|(index, spec)| {
+            let is_unchanged = || spec.secret_name().is_none_or(|it| !secrets.has_changed(it));
+            match earlier {
+                Some(earlier) if is_unchanged() => earlier.certificates.get(index).cloned(),
+                _ => spec.compile(secrets),
+            }
+        });
         let directory = || AcmeSpec::directory_or(acme.as_deref(), acme_directory);
         Some(ListenerTls {
             issuer: issuer.map(|kind| ListenerIssuer::new(kind, &directory())),
