@@ -39,7 +39,7 @@ pub(crate) use crate::admission::older_agents::oldest as oldest_node;
 use crate::admission::protections::Protections;
 use crate::admission::recording::Recording;
 pub use crate::admission::running_instances::Confinement;
-use crate::cache::ConfigCache;
+use crate::cache::{CachedConfig, ConfigCache};
 use crate::history::{Author, ChangeRequest, Delivery, Retention};
 use crate::{boundary, key_policy, migration, plugins};
 
@@ -262,7 +262,7 @@ impl ConfigAdmission {
         // config, not with the last one admitted here (of which a new leader has none).
         let (committed, before) = (newest.set.clone(), newest.checked.clone());
         wide_delete::check(image, &ops)?;
-        let stored = apply_ops(&newest.stored, image, &ops, delivery)?;
+        let stored = apply_ops(&newest, image, &ops, delivery)?;
         if let Some(stored) = &stored {
             protections.check_defaults([&newest.stored, stored])?;
         }
@@ -375,19 +375,22 @@ fn registration_error(put: &PutOp) -> Option<Diagnostic> {
         .flatten()
 }
 
-/// Applies `ops` to a copy of `base`. Returns `None` if they do not touch the config.
+/// Applies `ops` to a copy of the stored config. Returns `None` if they do not touch the config.
 fn apply_ops(
-    base: &ConfigSet,
+    newest: &CachedConfig,
     image: &Image,
     ops: &[Op],
     delivery: Delivery,
 ) -> Result<Option<ConfigSet>, AdmissionError> {
-    let mut set = base.clone();
+    // A dry run has usually just parsed the same values.
+    let known = newest.expected.as_ref().map(Validated::resources);
+    let known = known.cloned().unwrap_or_default();
+    let mut set = newest.stored.clone();
     let mut touched = false;
     for op in ops {
         match op {
             Op::Put(put) if is_config(&put.key) => {
-                set = put_into(set, put, delivery)?;
+                set = put_into(set, put, delivery, &known)?;
                 touched = true;
             }
             Op::Delete(delete) if delete.range.intersects_prefix(CONFIG_PREFIX.as_bytes()) => {
@@ -410,6 +413,7 @@ fn put_into(
     mut set: ConfigSet,
     put: &PutOp,
     delivery: Delivery,
+    known: &ConfigSet,
 ) -> Result<ConfigSet, AdmissionError> {
     if is_config(&put.key) && put.lease != 0 {
         let key = String::from_utf8_lossy(&put.key);
@@ -421,11 +425,12 @@ fn put_into(
         let id = ResourceId::from_key(&String::from_utf8_lossy(&put.key));
         let resource = |set: &ConfigSet| set.resource(id.as_ref()?).cloned();
         let before = resource(&set);
-        set.apply([Change {
+        let change = Change {
             key: &put.key,
             value: Some(&put.value),
             mod_revision: 0,
-        }]);
+        };
+        set.apply_reusing([change], known);
         // Skein 0.1 accepted fields that have no effect, so reject them only in a changed resource.
         // A rollback restores what was accepted before.
         let changed = resource(&set).filter(|after| before.as_ref() != Some(after));

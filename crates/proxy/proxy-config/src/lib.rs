@@ -58,7 +58,8 @@ pub use pipeline::parse::from_file::ReadFile;
 pub use pipeline::parse::merge::{StoredValue, defined_ids};
 pub use pipeline::parse::put::parse_put;
 pub use pipeline::parse::{
-    parse_documents, parse_manifests, parse_sources, parse_value, parse_without_files,
+    parse_canonical, parse_documents, parse_manifests, parse_sources, parse_value,
+    parse_without_files,
 };
 pub use pipeline::schema::{JSON_SCHEMA, json_schema};
 pub use pipeline::selection::{NodeClass, Selection, SelectorTerms};

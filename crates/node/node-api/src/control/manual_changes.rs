@@ -11,6 +11,7 @@ use proxy_syntax::Diagnostic;
 use serde_json::Value;
 use store_mvcc::Image;
 
+use crate::control::plan::owner_of;
 use crate::control::precondition::{changed_id, has_effect};
 
 /// The changes by hand since a pipeline last wrote a resource.
@@ -23,14 +24,14 @@ struct Fix {
 /// For a change by hand: the resources that it changes or deletes, unless it changes their owner.
 pub(super) fn of_owned(changes: &[v1::Change]) -> Vec<Diagnostic> {
     let warning = |change: &v1::Change| {
-        let (before, after) = (json(&change.before), json(&change.after));
         // `skein serve` keeps edits.
-        let owner = before["owner"].as_str().filter(|it| *it != SERVE_OWNER)?;
+        let owner = owner_of(&change.before).filter(|it| it.as_str() != SERVE_OWNER)?;
         let text = format!(
             "it belongs to `{owner}`, whose next apply can undo this change; make the same change \
              in its files, or pass --owner {owner} if these are its files"
         );
-        let id = changed_id(change).filter(|_| after.is_null() || after["owner"] == owner)?;
+        let keeps_owner = change.after.is_empty() || owner_of(&change.after) == Some(owner);
+        let id = changed_id(change).filter(|_| keeps_owner)?;
         Some(Diagnostic::new(id.to_string(), "", &text))
     };
     let changed = changes.iter().filter(|it| has_effect(it));

@@ -11,8 +11,9 @@ use node_config::kept::Kept;
 use node_trust::secrets::data_keys::DataKeys;
 use node_trust::secrets::seal::prepare_secret;
 use node_trust::secrets::values::{assume_unchanged, keep_unchanged};
-use proxy_config::{Kind, Resource, ResourceId, parse_value};
+use proxy_config::{Kind, Name, Resource, ResourceId, parse_value};
 use proxy_syntax::expansion::ExpansionLimit;
+use serde::Deserialize;
 use store_api::refusal::{ConfigDiagnostic, config_refused};
 use store_mvcc::{
     Caller, Compare, CompareResult, CompareTarget, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp,
@@ -202,6 +203,10 @@ impl Plan {
 
 /// Parses a document with the same strictness as a direct write.
 fn resource(document: &v1::Document, limit: &mut ExpansionLimit) -> Result<Resource, Status> {
+    if let Some(resource) = proxy_config::parse_canonical(&document.json) {
+        let charged = limit.charge(document.json.len());
+        return charged.map(|()| resource).map_err(|text| refused(&text));
+    }
     let text = std::str::from_utf8(&document.json).map_err(|_| {
         refused(&format!(
             "{}: the document is not valid UTF-8",
@@ -251,6 +256,16 @@ pub(super) fn reference(id: &ResourceId) -> v1::ResourceRef {
         namespace: id.name.namespace.to_string(),
         name: id.name.name.to_string(),
     }
+}
+
+/// The owner of a stored resource, without parsing the rest.
+pub(super) fn owner_of(value: &[u8]) -> Option<Name> {
+    #[derive(Deserialize)]
+    struct Owned {
+        owner: Name,
+    }
+    let owned = serde_json::from_slice::<Owned>(value);
+    owned.ok().map(|owned| owned.owner)
 }
 
 pub(super) fn label(id: &ResourceId) -> String {

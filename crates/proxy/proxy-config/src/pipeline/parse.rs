@@ -226,6 +226,18 @@ pub fn parse_value(key: &str, value: &[u8]) -> Result<Resource, Vec<Diagnostic>>
     Ok(resource)
 }
 
+/// The resource, if `json` is exactly its canonical form. This is much quicker than
+/// [`parse_documents`], which explains any other input.
+pub fn parse_canonical(json: &[u8]) -> Option<Resource> {
+    let reader = Reader {
+        file: None,
+        input: Input::Resource,
+    };
+    let resource = reader.read(parse_json(json).ok()?, "").ok()?;
+    let is_valid = resource.ignored_fields().is_empty() && resource.file_errors().is_empty();
+    (is_valid && resource.canonical_json() == json).then_some(resource)
+}
+
 fn id_of_key(key: &str) -> Result<ResourceId, Vec<Diagnostic>> {
     ResourceId::from_key(key).ok_or_else(|| {
         let text = "not a valid resource key; use /skein/config/<namespace>/<kind>/<name>, or \

@@ -101,14 +101,18 @@ impl ConfigSet {
             }
             return;
         };
-        let content = parse_value(&key, value);
+        // Serializing a resource takes a fraction of the time to parse it.
+        let expected = id.as_ref().and_then(|id| known.resource(id));
+        let content = match expected.filter(|it| it.canonical_json() == value) {
+            Some(expected) => Ok(Arc::clone(expected)),
+            None => parse_value(&key, value).map(Arc::new),
+        };
         match (id, content) {
             (Some(id), content) => {
-                let content = content.map(Arc::new).map_err(Into::into);
                 // Reuse the `Arc` of an equal resource, so that later comparisons are cheap.
-                let content = content.map(|new| {
+                let content = content.map_err(Into::into).map(|new| {
                     let known = [self.resource(&id), known.resource(&id)];
-                    let same = known.into_iter().flatten().find(|known| ***known == *new);
+                    let same = known.into_iter().flatten().find(|known| **known == new);
                     same.cloned().unwrap_or(new)
                 });
                 let mod_revision = change.mod_revision;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use proxy_config::{json_schema, parse_documents, validate_config};
+use proxy_config::{json_schema, parse_canonical, parse_documents, parse_value, validate_config};
 
 use crate::{compiled, routed, texts};
 
@@ -149,4 +149,18 @@ fn the_examples_of_the_traffic_guides_are_valid() {
             }
         }
     }
+}
+
+#[test]
+fn only_the_canonical_form_takes_the_short_way_and_it_gives_the_stored_resource() {
+    for (name, text) in examples() {
+        for resource in parse_documents(&name, &text).unwrap() {
+            let json = resource.canonical_json();
+            let stored = parse_value(&resource.key(), &json).unwrap();
+            assert_eq!(parse_canonical(&json), Some(stored), "{name}");
+            assert_eq!(parse_canonical(&[&json[..], b"\n"].concat()), None);
+        }
+    }
+    let invalid = br#"{"schema":1,"kind":"Listener","name":"a","bind":":80","protocol":"tcp"}"#;
+    assert_eq!(parse_canonical(invalid), None);
 }

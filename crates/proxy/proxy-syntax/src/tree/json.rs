@@ -3,7 +3,6 @@
 //! Strict: one value, and no duplicate fields. Nodes have no positions, because stored values are
 //! not edited by line.
 
-use std::collections::HashSet;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
@@ -84,16 +83,17 @@ impl<'de> Visitor<'de> for ValueVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut input: A) -> Result<Value, A::Error> {
         let mut entries = Vec::new();
-        let mut seen = HashSet::new();
         while let Some((key, node)) = input.next_entry::<Box<str>, Node>()? {
-            if !seen.insert(key.clone()) {
-                return Err(A::Error::custom(format_args!("`{key}` is given twice")));
-            }
             entries.push(Entry {
                 key,
                 position: Position::default(),
                 node,
             });
+        }
+        let mut keys = Vec::from_iter(entries.iter().map(|entry| &*entry.key));
+        keys.sort_unstable();
+        if let Some([key, _]) = keys.array_windows().find(|[a, b]| a == b) {
+            return Err(A::Error::custom(format_args!("`{key}` is given twice")));
         }
         Ok(Value::Map(entries))
     }

@@ -10,11 +10,10 @@ use node_config::history::{self, Access, Delivery};
 use node_config::staging::record;
 use node_trust::secrets::data_keys::DataKeys;
 use proxy_config::{Name, Resource, ResourceId, initial_policy, parse_value};
-use serde::Deserialize;
 use store_mvcc::{Caller, Image, KeyRange};
 use tonic::Status;
 
-use crate::control::plan::{DesiredState, Plan, label, refused};
+use crate::control::plan::{DesiredState, Plan, label, owner_of, refused};
 
 /// The longest time that a change may wait for confirmation, and block other changes.
 const CONFIRM_WITHIN_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -222,16 +221,6 @@ fn set_owner(resource: &mut Resource, owner: &Name) -> Result<(), Status> {
 fn name(field: &str, text: &str) -> Result<Option<Name>, Status> {
     let parsed = (!text.is_empty()).then(|| text.parse::<Name>()).transpose();
     parsed.map_err(|error| refused(&format!("{field}: {error}")))
-}
-
-/// The owner of a stored resource, without parsing the rest.
-fn owner_of(value: &[u8]) -> Option<Name> {
-    #[derive(Deserialize)]
-    struct Owned {
-        owner: Name,
-    }
-    let owned = serde_json::from_slice::<Owned>(value);
-    owned.ok().map(|owned| owned.owner)
 }
 
 fn stored_id(key: &[u8]) -> Result<ResourceId, Status> {

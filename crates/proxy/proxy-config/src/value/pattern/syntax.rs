@@ -11,6 +11,8 @@ use crate::value::ValueError;
 
 /// The longest regular expression.
 const PATTERN_BYTES_MAX: usize = 1024;
+/// No expression of this length comes near the parser's limit of 250 nested levels.
+const SHALLOW_BYTES_MAX: usize = 100;
 /// The memory limit of a compiled expression, and of its DFA cache.
 pub(crate) const PATTERN_SIZE_MAX: usize = 256 * 1024;
 
@@ -67,7 +69,9 @@ impl<'a> Expression<'a> {
     pub(super) fn check_anchored(&self) -> Result<(), ValueError> {
         let whole = anchored(self.text);
         let is_valid = if is_small(&self.hir) {
-            parse_ast(&whole).is_ok()
+            // Only a comment, or the limit on nesting, can make the parser refuse it.
+            (self.text.len() <= SHALLOW_BYTES_MAX && !self.text.contains('#'))
+                || parse_ast(&whole).is_ok()
         } else {
             build_regex(&whole).is_ok()
         };
