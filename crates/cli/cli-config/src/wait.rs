@@ -125,7 +125,7 @@ pub(crate) async fn wait(
                 nodes
             }
             Ok(Progress::Waiting { behind, live }) => {
-                let note = format!("applied on {} of {live} nodes", live - behind.len());
+                let note = format!("waiting for {} of {live} nodes", behind.len());
                 if note != last_note {
                     output.step(&note);
                     last_note = note;

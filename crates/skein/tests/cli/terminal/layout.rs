@@ -177,7 +177,7 @@ fn a_wait_overwrites_its_progress_and_leaves_only_the_result() {
     };
     let (_dir, file) = with_file(CLUSTER);
     let line = format!("apply -f {file} --wait");
-    let steps = ["applied on 0 of 2 nodes", "applied on 1 of 2 nodes"];
+    let steps = ["waiting for 2 of 2 nodes", "waiting for 1 of 2 nodes"];
     let text = on_terminal(&start(), 80, "", &line);
     let (progress, result) = text.rsplit_once(CLEAR_LINE).unwrap();
     assert_eq!(progress, format!("{CLEAR_LINE}{}", steps.join(CLEAR_LINE)));
