@@ -102,9 +102,10 @@ def record(host: Host, docs: Path) -> None:
     places, lines = defaultdict(set), defaultdict(list)
     for place, item in (*commands(host), *config_fields(host), *metrics(docs)):
         places[place].add(item)
-    # Only the manual lists the hidden flags of a node.
+    # `init` and `join` hide most flags of a node, and only the manual lists those that 0.6's `node` hides.
+    text = help_text(host, "skein node") + page(docs, "node-flags.md")
     for command in ("skein node", "skein init", "skein join"):
-        places[command] |= accepted(host, command, page(docs, "node-flags.md"), places[command])
+        places[command] |= accepted(host, command, text, places[command])
     for place, items in sorted(places.items()):
         lines[" ".join(sorted(items))].append(place)
     path.parent.mkdir(exist_ok=True)

@@ -3,6 +3,7 @@
 mod causes;
 mod events;
 mod keys;
+mod metrics_reference;
 mod reports;
 mod teams;
 mod view_table;

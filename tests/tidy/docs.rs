@@ -28,6 +28,7 @@ fn every_test_named_in_the_guarantees_exists() {
     assert!(missing.is_empty(), "no such tests: {missing:?}");
 }
 
+/// The page is generated from a running mesh, which exports nothing for a filter that its config lacks.
 #[test]
 fn the_metrics_reference_lists_exactly_the_metrics_of_filters() {
     let page = read_to_string(root().join("docs/reference/metrics.md")).unwrap();
@@ -44,7 +45,7 @@ fn the_metrics_reference_lists_exactly_the_metrics_of_filters() {
         .filter_map(|definition| definition.split('"').nth(1))
         .collect();
     assert!(defined.contains("filter_requests"), "{defined:?}");
-    assert_eq!(listed, defined);
+    assert_eq!(listed, defined, "see FILTERS in metrics_reference.rs");
 }
 
 /// The text of a page outside its code blocks.

@@ -38,25 +38,6 @@ fn serves(node: &Node, path: &str, body: &str) -> bool {
     get(node.address(8080), "any", path).is_ok_and(|response| response.body.contains(body))
 }
 
-fn assert_metrics_are_documented(server: &Node, agent: &Node) {
-    let pages = [server, agent].map(|node| node.admin("/metrics").unwrap().body);
-    let samples = pages.iter().flat_map(|page| page.lines());
-    let exported: BTreeSet<&str> = samples
-        .filter(|line| {
-            ["skein_agent_", "skein_feed_", "skein_relay_"]
-                .iter()
-                .any(|it| line.starts_with(it))
-        })
-        .filter_map(|line| line.split(' ').next())
-        .collect();
-    let (_, rest) = include_str!("../../../docs/reference/metrics.md")
-        .split_once("## Agents")
-        .unwrap();
-    let rows = rest.lines().take_while(|line| !line.starts_with("## "));
-    let documented = rows.filter_map(|row| row.strip_prefix("| `")?.split('`').next());
-    assert_eq!(exported, documented.collect());
-}
-
 #[test]
 fn an_agent_follows_any_server_and_restarts_without_them() {
     real_timeouts();
@@ -75,8 +56,6 @@ fn an_agent_follows_any_server_and_restarts_without_them() {
     for port in [2379, 2380] {
         assert!(std::net::TcpStream::connect(mesh.nodes[agent].address(port)).is_err());
     }
-
-    assert_metrics_are_documented(&mesh.nodes[0], &mesh.nodes[agent]);
 
     let traffic = Traffic::start(&[mesh.nodes[agent].address(8080)], "any");
     let received = mesh.nodes[agent].metric(RECEIVED);

@@ -6,8 +6,6 @@ use mesh_identity::{Credentials, CredentialsDir, Fingerprint, unix_now};
 
 use crate::harness::{Node, SecureMesh, Traffic, Upstream, https_get, real_timeouts, until};
 
-const METRICS_PAGE: &str = include_str!("../../../docs/reference/metrics.md");
-
 /// The credentials that `node` has saved.
 fn saved(node: &Node) -> Credentials {
     let loaded = CredentialsDir::new(node.credentials()).load();
@@ -33,22 +31,6 @@ fn wait_rotated(mesh: &SecureMesh, old_root: Fingerprint) {
 
 fn copy(name: &str, from: &Path, to: &Path) {
     std::fs::copy(from.join(name), to.join(name)).expect("copied");
-}
-
-fn assert_exports_the_documented_metrics(node: &Node) {
-    let metrics = node.admin("/metrics").expect("the metrics").body;
-    let (_, rest) = METRICS_PAGE.split_once("## Identity").expect("a section");
-    let section = rest.lines().take_while(|line| !line.starts_with("## "));
-    let names = section.filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0));
-    let names: Vec<_> = names.collect();
-    assert!(!names.is_empty());
-    for name in names {
-        assert!(
-            metrics.contains(&format!("\n{name} ")),
-            "{name} on {}",
-            node.name
-        );
-    }
 }
 
 #[test]
@@ -86,7 +68,6 @@ fn keys_rotate_under_traffic_although_the_leader_is_killed() {
     copy("cert.pem", &node.credentials(), files.path());
     assert_eq!(status().expect("a response"), 200);
     for node in [node, &mesh.nodes[agent]] {
-        assert_exports_the_documented_metrics(node);
         assert_eq!(node.metric("skein_ca_roots"), 1.0);
     }
 

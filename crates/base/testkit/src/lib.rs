@@ -1,5 +1,5 @@
-//! Support for the tests of every crate: waiting for a condition, sharing the machine, a CA, and
-//! replaying fuzz seeds.
+//! Support for the tests of every crate: waiting for a condition, sharing the machine, a CA,
+//! replaying fuzz seeds, and generating parts of the manual.
 
 #![allow(
     clippy::unwrap_used,
@@ -9,6 +9,7 @@
 
 mod ca;
 pub mod clock;
+mod generated;
 pub mod machine;
 mod message;
 mod scratch;
@@ -17,6 +18,7 @@ mod skip;
 mod wait;
 
 pub use ca::{Ca, Issued, expire};
+pub use generated::GeneratedPage;
 pub use scratch::scratch_dir;
 pub use seeds::replay_seeds;
 pub use skip::{cannot_run, report_skipped, skip};

@@ -69,7 +69,7 @@ impl GossipMetrics {
     /// Registers the metrics with the prefix `skein_gossip_`.
     pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("skein_gossip");
-        let peers = "Known gossip peers by liveness, excluding this node";
+        let peers = "Known gossip peers, excluding this node: `Alive`, `Down` or `Left`";
         registry.register("peers", peers, self.peers.clone());
         let counters = [
             (
@@ -84,7 +84,8 @@ impl GossipMetrics {
             ),
             (
                 "rejects_sent",
-                "Rejects sent in response to probes and to datagrams sealed with an unknown key",
+                "Rejects sent for datagrams with an unknown key, including other nodes' regular \
+                 port checks",
                 &self.rejects,
             ),
             (

@@ -408,7 +408,8 @@ fn is_agent(spiffe_id: &str) -> bool {
 /// a port scanner could fill the disk.
 fn protocol_mismatch_counters(registry: &mut Registry) -> [Counter; 3] {
     let family = Family::<[(&str, &str); 1], Counter>::default();
-    let help = "Connections closed for using the wrong protocol";
+    let help = "Connections closed for using the wrong protocol, such as plaintext on a TLS port. \
+                They are not logged";
     registry.register("skein_port_protocol_mismatches", help, family.clone());
     ["client", "peer", "admin"].map(|port| family.get_or_create_owned(&[("port", port)]))
 }

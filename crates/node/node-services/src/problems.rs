@@ -140,16 +140,18 @@ impl Collector for Problems {
         let help = "Service instances on this node that fail their probe or have yet to pass it";
         let failing = self.count(|phase| matches!(phase, Phase::Starting | Phase::Unhealthy));
         gauge("skein_service_instances_unhealthy", help, failing)?;
-        let help = "Service instances on this node whose registration has failed";
+        let help = "Service instances on this node whose registration has failed, and is being \
+                    retried";
         let unregistered = self.unregistered().len();
         gauge("skein_service_instances_unregistered", help, unregistered)?;
-        let help = "Services whose instances on this node cannot take their latest Settings";
+        let help = "Services whose instances on this node cannot take their latest Settings, \
+                    because a failure has stopped the restarts or a Secret cannot be opened";
         gauge(
             "skein_service_settings_blocked",
             help,
             self.settings.problems().len(),
         )?;
-        let help = "Sockets for services that could not be bound";
+        let help = "Sockets for services that could not be bound; `skein doctor` names them";
         gauge("skein_service_socket_errors", help, self.sockets().len())
     }
 }

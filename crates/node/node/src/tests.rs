@@ -1,6 +1,5 @@
 //! Tests of startup and shutdown, and that control plane failures do not affect traffic.
 
-mod metrics_reference;
 mod own_record;
 
 use std::io::{Read, Write};

@@ -30,7 +30,7 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 const FETCHES: Metric = Metric {
     name: "jwks_fetches",
-    help: "Fetches of a key set, by result",
+    help: "Fetches of a key set: `success` or `failure`",
 };
 const KEYS: Metric = Metric {
     name: "jwks_keys",
@@ -38,7 +38,7 @@ const KEYS: Metric = Metric {
 };
 const AGE: Metric = Metric {
     name: "jwks_age_seconds",
-    help: "Time since a key set was last fetched successfully",
+    help: "Time since the last successful fetch of a key set; absent until there is one",
 };
 
 /// The fetched key sets of a node. Filters of a namespace with equal `jwks` settings share one.

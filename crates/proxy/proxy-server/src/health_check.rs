@@ -239,7 +239,7 @@ impl HealthChecker {
         let probes = self.shared.probes.clone();
         registry.register(
             "probes",
-            "Health checks run by this node, by outcome",
+            "Health checks run by this node: `Success` or `Failure`",
             probes,
         );
         let transitions = self.shared.transitions.clone();

@@ -9,7 +9,6 @@ use super::usage::{first_paragraph, requested_format};
 use super::*;
 
 const CLI_PAGE: &str = include_str!("../../../../docs/reference/cli.md");
-const NODE_FLAGS_PAGE: &str = include_str!("../../../../docs/reference/node-flags.md");
 
 fn parse(arguments: &[&str]) -> Command {
     let line = ["skein"].iter().chain(arguments);
@@ -180,7 +179,7 @@ fn every_flag_is_in_the_help_or_the_reference_and_every_variable_in_the_referenc
         if command.is_hide_set() {
             continue;
         }
-        let takes_node_flags = ["skein node", "skein init", "skein join"].contains(&&*path);
+        let takes_node_flags = ["skein init", "skein join"].contains(&&*path);
         for argument in command.get_arguments() {
             if takes_node_flags
                 && node
@@ -204,25 +203,10 @@ fn every_flag_is_in_the_help_or_the_reference_and_every_variable_in_the_referenc
 }
 
 #[test]
-fn the_node_reference_lists_exactly_the_flags_of_the_node() {
+fn the_help_of_the_node_shows_every_alias() {
     let root = tree();
-    let node = root.find_subcommand("node").unwrap();
-    let flags: BTreeSet<&str> = node
-        .get_arguments()
-        .filter_map(clap::Arg::get_long)
-        .collect();
-    let listed = first_column(NODE_FLAGS_PAGE).into_iter();
-    let listed: BTreeSet<&str> = listed.filter_map(|span| span.strip_prefix("--")).collect();
-    assert_eq!(listed, flags, "update docs/reference/node-flags.md");
-    for argument in node.get_arguments() {
-        assert_eq!(argument.get_env(), None, "document its variable");
-        for alias in argument.get_all_aliases().unwrap_or_default() {
-            let is_listed = NODE_FLAGS_PAGE.contains(&format!("`--{alias}`"));
-            assert!(
-                is_listed,
-                "docs/reference/node-flags.md lacks the alias --{alias}"
-            );
-        }
+    for flag in root.find_subcommand("node").unwrap().get_arguments() {
+        assert_eq!(flag.get_aliases().unwrap_or_default(), [""; 0], "{flag:?}");
     }
 }
 

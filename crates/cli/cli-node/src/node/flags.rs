@@ -1,6 +1,7 @@
 //! The flags of `skein node`, which are also the keys of its config file.
 //!
-//! Defaults are applied later, when the options are resolved. docs/reference/node-flags.md lists every flag.
+//! Defaults are applied later, when the options are resolved. A flag's doc comment is its only entry
+//! in the reference, so it gives the default and the limits.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -54,7 +55,7 @@ pub struct Node {
     #[serde(skip)]
     pub(super) config: Option<PathBuf>,
 
-    /// Check the flags, the config file and the certificate files, and exit
+    /// Check the flags, the config file and the certificate files, and exit with 0 or 2
     #[arg(long)]
     #[serde(skip)]
     pub(super) check: bool,
@@ -68,8 +69,8 @@ pub struct Node {
     #[arg(long, value_name = "DIR")]
     pub(super) data_dir: Option<PathBuf>,
 
-    /// Number of nodes to wait for before bootstrapping. Use the same value on all initial nodes;
-    /// it must be a majority of them [default: 1]
+    /// Number of nodes to wait for before bootstrapping, from 1 to 9. Use the same value on all
+    /// initial nodes; it must be a majority of them. Above 1 it requires --join [default: 1]
     #[arg(long, value_name = "N")]
     pub(super) bootstrap_expect: Option<usize>,
 
@@ -77,11 +78,13 @@ pub struct Node {
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     pub(super) join: Vec<String>,
 
-    /// File with the gossip key from `skein keygen`; the same on every node
+    /// File with the gossip key from `skein keygen`, the same on every node. Required for a
+    /// non-loopback gossip address [default: a public key]
     #[arg(long, value_name = "FILE")]
     pub(super) gossip_key_file: Option<PathBuf>,
 
-    /// Allow plaintext and the public default gossip key on non-loopback addresses
+    /// Allow plaintext ports and the public default gossip key on non-loopback addresses, and serve
+    /// every admin page to remote clients
     #[arg(long)]
     pub(super) insecure: bool,
 
@@ -106,21 +109,24 @@ pub struct Node {
     #[arg(skip)]
     pub(super) labels: BTreeMap<String, String>,
 
-    /// Directories below which routes may serve files [default: none, or that of `skein serve`]
+    /// Absolute paths of the directories below which routes may serve files. A directory named
+    /// `{namespace}` stands for the resource's namespace [default: none, or those of the last
+    /// `skein serve`]
     #[arg(long, value_name = "DIR,…", value_delimiter = ',')]
     #[serde(deserialize_with = "list")]
     pub(super) files_root: Vec<PathBuf>,
 
-    /// Program that publishes DNS-01 records, run as `FILE present|cleanup NAME VALUE` [default:
-    /// none]
+    /// Absolute path of the program that publishes DNS-01 records, run as
+    /// `FILE present|cleanup NAME VALUE`. Set it on every server [default: none]
     #[arg(long, value_name = "FILE")]
     pub(super) acme_dns_command: Option<PathBuf>,
 
-    /// Number of proxy worker threads [default: one per core]
+    /// Number of proxy worker threads, from 1 to 1024 [default: one per core]
     #[arg(long, value_name = "N")]
     pub(super) workers: Option<usize>,
 
-    /// Number of threads for the store and control plane [default: half the cores, at most 4]
+    /// Number of threads for the store and control plane, from 1 to 1024 [default: half the cores,
+    /// at most 4]
     #[arg(long, value_name = "N")]
     pub(super) control_threads: Option<usize>,
 
@@ -128,22 +134,25 @@ pub struct Node {
     #[arg(long, value_name = "DURATION")]
     pub(super) heartbeat_interval: Option<String>,
 
-    /// Time without a leader before a follower starts an election; use the same value on all nodes
-    /// [default: 1s]
+    /// A follower starts an election after 1 to 1.5 times this long without a leader. It must be at
+    /// least five heartbeats and at most 50s; a bare number is milliseconds. Use the same value on
+    /// all nodes [default: 1s]
     #[arg(long, value_name = "DURATION")]
     pub(super) election_timeout: Option<String>,
 
-    /// While this node leads, remove members that have been down this long, keeping at least three
-    /// voters [default: 72h]
+    /// While this node leads, remove members that have been down this long, if at least three
+    /// voters remain and a quorum of them is reachable. Each new leader restarts the timer
+    /// [default: 72h]
     #[arg(long, value_name = "DURATION|never")]
     pub(super) remove_dead_after: Option<String>,
 
-    /// While this node leads, remove agents that have been down this long [default: never]
+    /// While this node leads, remove agents that have been down this long, at least 10s. Each
+    /// server counts from its own start [default: never]
     #[arg(long, value_name = "DURATION|never")]
     pub(super) remove_dead_agents_after: Option<String>,
 
     /// While this node leads, divide the agents into gossip cells of at most N, once the mesh has
-    /// more than N nodes [default: 16]
+    /// more than N nodes. Use the same value, from 2 to 500, on all servers [default: 16]
     #[arg(long, value_name = "N")]
     pub(super) gossip_cell_size: Option<u16>,
 
@@ -152,24 +161,19 @@ pub struct Node {
     #[serde(alias = "compare-every")]
     pub(super) corruption_check_interval: Option<String>,
 
-    /// On shutdown, keep accepting connections this long while /ready fails, so that load balancers
-    /// can notice [default: 0s]
+    /// After SIGTERM or Ctrl-C, keep working normally this long while /ready returns 503, so that
+    /// load balancers can notice [default: 0s]
     #[arg(long, value_name = "DURATION")]
     pub(super) drain_delay: Option<Time>,
 
-    /// On shutdown, time for requests in flight to finish; keep it below the supervisor's stop
-    /// timeout [default: 8s]
+    /// Time for requests in flight to finish after --drain-delay. Those that arrive meanwhile get
+    /// up to 5s more [default: 8s]
     #[arg(long, value_name = "DURATION")]
     pub(super) drain_time: Option<Time>,
 
-    /// Size of each write-ahead log segment. Tests use a small one to make snapshots and purges
-    /// frequent
-    #[arg(long, alias = "log-file", value_name = "SIZE", hide = true)]
-    #[serde(alias = "log-file")]
-    pub(super) wal_segment_size: Option<Size>,
-
-    /// IP address for Listeners that specify only a port, such as `bind: ":8080"` [default:
-    /// 0.0.0.0]
+    /// IP address for Listeners that specify only a port, such as `bind: ":8080"`. Both 0.0.0.0 and
+    /// :: mean all IPv4 and IPv6 addresses, unless the Defaults have `bind_ipv6: false`
+    /// [default: 0.0.0.0]
     #[arg(long, value_name = "IP")]
     pub(super) proxy_ip: Option<IpAddr>,
 
@@ -200,13 +204,13 @@ pub struct Node {
     pub(super) advertise: Option<Host>,
 
     /// With the built-in CA, client addresses of the servers: used instead of the token's to join,
-    /// and later whenever no known server responds
+    /// and later whenever no known server responds. The port defaults to 2379
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',', help_heading = ADDRESSES)]
     #[serde(deserialize_with = "list")]
     pub(super) server: Vec<ServerAddress>,
 
-    /// With the built-in CA, further hosts for a server's certificate, such as a load balancer's;
-    /// remembered
+    /// With the built-in CA, up to 12 further hosts for a server's certificate, such as a load
+    /// balancer's; remembered until you pass the flag again
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', help_heading = ADDRESSES)]
     #[serde(deserialize_with = "list")]
     pub(super) tls_san: Vec<Host>,
@@ -227,24 +231,24 @@ pub struct Node {
     #[arg(long, value_name = "HOST:PORT", help_heading = ADDRESSES)]
     pub(super) advertise_admin_addr: Option<HostPort>,
 
-    /// Server certificate of the client port; enables TLS there (etcd: --cert-file)
-    #[arg(long, alias = "cert-file", value_name = "FILE", help_heading = TLS)]
+    /// Server certificate of the client port, which then accepts only TLS 1.2 and 1.3
+    #[arg(long, visible_alias = "cert-file", value_name = "FILE", help_heading = TLS)]
     #[serde(alias = "cert-file")]
     pub(super) client_cert_file: Option<PathBuf>,
 
-    /// Private key for --client-cert-file (etcd: --key-file)
-    #[arg(long, alias = "key-file", value_name = "FILE", help_heading = TLS)]
+    /// Private key for --client-cert-file
+    #[arg(long, visible_alias = "key-file", value_name = "FILE", help_heading = TLS)]
     #[serde(alias = "key-file")]
     pub(super) client_key_file: Option<PathBuf>,
 
-    /// Require client certificates signed by this CA (etcd: --trusted-ca-file). With the built-in
-    /// CA and no --client-cert-file, accept them beside passwords and logins
-    #[arg(long, alias = "trusted-ca-file", value_name = "FILE", help_heading = TLS)]
+    /// Require client certificates signed by this CA; etcd's --client-cert-auth is implied. With
+    /// the built-in CA and no --client-cert-file, accept them beside passwords and logins
+    #[arg(long, visible_alias = "trusted-ca-file", value_name = "FILE", help_heading = TLS)]
     #[serde(alias = "trusted-ca-file")]
     pub(super) client_trusted_ca_file: Option<PathBuf>,
 
-    /// Certificate of the peer port, valid for the advertised host; enables mutual TLS between
-    /// members
+    /// Certificate for mutual TLS between members. It must be valid for the advertised peer host,
+    /// with both serverAuth and clientAuth
     #[arg(long, value_name = "FILE", help_heading = TLS)]
     pub(super) peer_cert_file: Option<PathBuf>,
 
@@ -252,11 +256,11 @@ pub struct Node {
     #[arg(long, value_name = "FILE", help_heading = TLS)]
     pub(super) peer_key_file: Option<PathBuf>,
 
-    /// CA that signs the peer certificates of all members
+    /// CA that signs the peer certificates of all members. Set all three peer files or none
     #[arg(long, value_name = "FILE", help_heading = TLS)]
     pub(super) peer_trusted_ca_file: Option<PathBuf>,
 
-    /// Server certificate of the admin port; enables TLS there
+    /// Server certificate of the admin port, which then accepts only TLS
     #[arg(long, value_name = "FILE", help_heading = TLS)]
     pub(super) admin_cert_file: Option<PathBuf>,
 
@@ -269,12 +273,13 @@ pub struct Node {
     #[arg(long, value_name = "FILE", help_heading = TLS)]
     pub(super) admin_trusted_ca_file: Option<PathBuf>,
 
-    /// Interval between progress notifications on idle watches that request them [default: 10m]
-    #[arg(long, alias = "experimental-watch-progress-notify-interval", value_name = "DURATION", help_heading = STORE_LIMITS)]
+    /// Interval between progress notifications on idle watches that request them, at least 100ms
+    /// [default: 10m]
+    #[arg(long, visible_alias = "experimental-watch-progress-notify-interval", value_name = "DURATION", help_heading = STORE_LIMITS)]
     pub(super) watch_progress_notify_interval: Option<Time>,
 
-    /// Maximum size of the keys and their history, beyond which writes that add data fail; use the
-    /// same value on all nodes. 0B selects the default [default: 2GiB]
+    /// Maximum size of the keys and their history, at least 1MiB, beyond which writes that add data
+    /// fail; use the same value on all nodes. 0B selects the default [default: 2GiB]
     #[arg(long, value_name = "SIZE", help_heading = STORE_LIMITS)]
     pub(super) quota: Option<Size>,
 
@@ -288,49 +293,62 @@ pub struct Node {
     #[arg(long, value_name = "N", help_heading = STORE_LIMITS)]
     pub(super) history_min_revisions: Option<u64>,
 
-    /// Maximum size of the history, regardless of age [default: 256MiB]
+    /// Maximum size of the history; overrides --history-retention and --history-min-revisions
+    /// [default: 256MiB]
     #[arg(long, value_name = "SIZE", help_heading = STORE_LIMITS)]
     pub(super) history_max_bytes: Option<Size>,
 
-    /// Maximum size of a client request [default: 1536KiB]
+    /// Maximum size of a client request, from 1KiB to 8MiB. A larger one fails with etcd's
+    /// `request is too large` [default: 1536KiB]
     #[arg(long, value_name = "SIZE", help_heading = STORE_LIMITS)]
     pub(super) max_request_bytes: Option<Size>,
 
-    /// Maximum number of operations in each list of a transaction [default: 128]
+    /// Maximum number of operations in each list of a transaction, from 1 to 100000. More fail with
+    /// `too many operations in txn request` [default: 128]
     #[arg(long, value_name = "N", help_heading = STORE_LIMITS)]
     pub(super) max_txn_ops: Option<usize>,
 
-    /// Minimum lease TTL, in whole seconds; shorter requests are raised to it [default: 2s]
+    /// Minimum lease TTL, in whole seconds from 1s to 1h; shorter requests are raised to it
+    /// [default: 2s]
     #[arg(long, value_name = "DURATION", help_heading = STORE_LIMITS)]
     pub(super) min_lease_ttl: Option<Time>,
 
-    /// How long an unused auth token stays valid; a bare number means seconds. Use the same value
-    /// on all servers [default: 5m]
+    /// How long an unused auth token stays valid, at least 1s; a bare number means seconds. Each
+    /// server applies its own value, so use the same on all [default: 5m]
     #[arg(long, value_name = "DURATION", help_heading = STORE_LIMITS)]
     pub(super) auth_token_ttl: Option<String>,
 
-    /// Periodically save snapshots of this node's copy of the store to DIR
+    /// Size of each write-ahead log segment on this node; meant for tests [default: 64MiB]
+    #[arg(long, visible_alias = "log-file", value_name = "SIZE", help_heading = STORE_LIMITS)]
+    #[serde(alias = "log-file")]
+    pub(super) wal_segment_size: Option<Size>,
+
+    /// Periodically save snapshots of this node's copy of the store to DIR, which must be outside
+    /// the data directory
     #[arg(long, value_name = "DIR", help_heading = SNAPSHOTS)]
     pub(super) snapshot_dir: Option<PathBuf>,
 
-    /// Interval between snapshots [default: 1h]
+    /// Interval between snapshots, at least 1s [default: 1h]
     #[arg(long, visible_alias = "snapshot-every", value_name = "DURATION", help_heading = SNAPSHOTS)]
     #[serde(alias = "snapshot-every")]
     pub(super) snapshot_interval: Option<Time>,
 
-    /// Number of this node's snapshots to keep [default: 24]
+    /// Number of this node's snapshots to keep, at least 1 [default: 24]
     #[arg(long, value_name = "N", help_heading = SNAPSHOTS)]
     pub(super) snapshot_keep: Option<usize>,
 
-    /// Address on which other nodes call this node's instances [default: gossip's IP, port 7948]
+    /// Address on which other nodes call this node's instances. For a wildcard, they use the
+    /// advertised gossip IP address [default: the IP address of --gossip-addr, port 7948]
     #[arg(long, value_name = "IP:PORT", help_heading = SERVICES)]
     pub(super) service_bind: Option<SocketAddr>,
 
-    /// Loopback addresses for the HTTP proxy and the services [default: 127.77.0.0/16]
+    /// Loopback addresses for the HTTP proxy and the services, /24 or larger
+    /// [default: 127.77.0.0/16]
     #[arg(long, value_name = "CIDR", help_heading = SERVICES)]
     pub(super) service_range: Option<String>,
 
-    /// Address of the DNS server for `.skein` [default: the range's first address, port 53]
+    /// Address of the DNS server for `.skein`, which forwards other names to --dns-servers
+    /// [default: the range's first address, port 53]
     #[arg(long, value_name = "IP[:PORT]|off", help_heading = SERVICES)]
     pub(super) service_dns: Option<ServiceDns>,
 
@@ -339,15 +357,18 @@ pub struct Node {
     #[arg(long, value_name = "SOCKET", help_heading = SERVICES)]
     pub(super) service_socket: Option<SocketAddress>,
 
-    /// Listen addresses for xDS clients; servers only [default: disabled]
+    /// Listen addresses for xDS clients; servers only. Off loopback, the port needs the built-in
+    /// CA, --xds-cert-file or --insecure [default: disabled]
     #[arg(long, value_name = "HOST:PORT,…", help_heading = XDS)]
     pub(super) xds_addr: Option<AddressList>,
 
-    /// xDS address to advertise in bootstrap files; overrides --advertise
+    /// xDS address to advertise in bootstrap files; overrides --advertise [default: the listen
+    /// address; for a wildcard, the node's advertised host]
     #[arg(long, value_name = "HOST:PORT", help_heading = XDS)]
     pub(super) advertise_xds_addr: Option<HostPort>,
 
-    /// Server certificate of the xDS port; enables mutual TLS there without the built-in CA
+    /// Server certificate of the xDS port, which then uses these files for mutual TLS instead of
+    /// the built-in CA
     #[arg(long, value_name = "FILE", help_heading = XDS)]
     pub(super) xds_cert_file: Option<PathBuf>,
 
@@ -355,7 +376,8 @@ pub struct Node {
     #[arg(long, value_name = "FILE", help_heading = XDS)]
     pub(super) xds_key_file: Option<PathBuf>,
 
-    /// CA that signs the certificates of xDS clients, whose Common Name is their name
+    /// CA that signs the certificates of xDS clients, whose Common Name is their name. Required
+    /// with --xds-cert-file
     #[arg(long, value_name = "FILE", help_heading = XDS)]
     pub(super) xds_trusted_ca_file: Option<PathBuf>,
 
@@ -364,12 +386,13 @@ pub struct Node {
     #[arg(long, value_name = "URL|env|off", help_heading = OUTBOUND)]
     pub(super) https_proxy: Option<String>,
 
-    /// Domains, IP addresses and CIDR ranges to call without the proxy [default: NO_PROXY]
+    /// Domains, IP addresses and CIDR ranges to call without the proxy; loopback is never proxied
+    /// [default: NO_PROXY]
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', help_heading = OUTBOUND)]
     #[serde(deserialize_with = "list")]
     pub(super) no_proxy: Vec<String>,
 
-    /// Log format: text or json [default: text]
+    /// Format of the log on standard error: text or json [default: text]
     #[arg(long, value_name = "FORMAT")]
     pub(super) log_format: Option<String>,
 }

@@ -384,8 +384,7 @@ fn the_vitals_of_other_releases_are_readable() {
 }
 
 #[test]
-fn each_code_has_an_entry_in_the_manual_and_exactly_one_alert() {
-    let manual = include_str!("../../../../../docs/operate/troubleshooting.md");
+fn each_code_has_exactly_one_alert() {
     let rules = include_str!("../../../../../config-examples/monitoring/alerts.yml");
     let selected = |operator: &str| {
         let lists = rules
@@ -395,12 +394,6 @@ fn each_code_has_an_entry_in_the_manual_and_exactly_one_alert() {
         Vec::from_iter(lists.flat_map(|it| it.split('|')))
     };
     let (mut own, mut excluded) = (selected("(skein_problem{code=\""), selected("code!~\""));
-    for code in Code::ALL.iter().map(|it| it.as_str()) {
-        assert!(
-            manual.contains(&format!("| `{code}` |")),
-            "{code} has no entry"
-        );
-    }
     assert!(
         own.iter()
             .all(|it| Code::ALL.iter().any(|code| code.as_str() == *it))

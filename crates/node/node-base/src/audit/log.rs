@@ -124,7 +124,7 @@ impl AuditLog {
         for kind in [Kind::Change, Kind::Attempt] {
             metrics.count_dropped(kind, 0);
         }
-        let help = "Audit log lines dropped at a limit";
+        let help = "Audit log lines dropped at a limit: `change` or `attempt`";
         registry.register("skein_audit_lines_dropped", help, metrics.dropped);
         let help = "Failed attempts to open or write the audit log";
         registry.register("skein_audit_write_errors", help, metrics.write_errors);

@@ -68,16 +68,17 @@ impl NodeCollector {
             (out.0).encode_descriptor("skein_node_name", help, None, MetricType::Gauge)?;
         let labels = [("node", sources.info.options.name.as_str())];
         name.encode_family(&labels)?.encode_gauge(&1_i64)?;
-        let help = "The config revision that is active on this node";
+        let help = "The config version that is active on this node";
         out.put("skein_config_revision", help, active.revision().0)?;
         let help =
             "1 while this node runs the previous config because a roll-out has not reached it";
         let is_waiting = self.status.is_waiting(active.revision());
         out.put("skein_rollout_waiting", help, is_waiting)?;
-        let help = "Errors in resources that this node could not apply";
+        let help = "Errors in resources that this node could not apply, including clusters with \
+                    unusable TLS files";
         let refused = self.status.refused(&active).len();
         out.put("skein_config_refused", help, refused)?;
-        let help = "Internal tasks that exited unexpectedly";
+        let help = "Internal tasks that exited unexpectedly. Restart the node if it is not 0";
         let failures = sources.task_failures.borrow().len();
         out.put("skein_task_failures", help, failures)?;
         let help = "1 if this node's store has stopped or failed to open";
@@ -139,7 +140,7 @@ fn encode_backups(out: &mut Gauges<'_>, stats: &BackupStats) -> fmt::Result {
 
 fn encode_store(out: &mut Gauges<'_>, store: &Store) -> fmt::Result {
     let image = store.image();
-    let help = "The newest config revision in this node's store";
+    let help = "The newest config version in this node's store";
     let committed = image.config_revision().0;
     out.put("skein_config_revision_committed", help, committed)?;
     let help = "The store revision on this node";
@@ -169,7 +170,7 @@ fn encode_rollouts(out: &mut Gauges<'_>, store: &Store) -> fmt::Result {
 
 fn encode_integrity(out: &mut Gauges<'_>, store: &Store) -> fmt::Result {
     let state = store.integrity().borrow().clone();
-    let help = "1 while this member's state differs from the majority's";
+    let help = "1 while this member's state differs from the majority's, and it serves no requests";
     out.put("skein_store_corrupt", help, state.corruption.is_some())?;
     let help = "1 while the members' states differ and no majority agrees";
     let no_majority = state.no_majority.is_some();

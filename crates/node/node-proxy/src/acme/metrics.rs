@@ -55,13 +55,15 @@ impl Collector for CertificateCollector {
         encode_by_certificate(
             &mut encoder,
             "skein_managed_certificate_failures",
-            "Consecutive failed attempts to obtain a certificate",
+            "Consecutive failed attempts to obtain a certificate. Exported by servers, until an \
+             attempt succeeds",
             ORDERS.iter(&set).filter_map(|(id, record)| {
                 Some((id, record.decode::<OrderState>()?.failures.into()))
             }),
         )?;
         let name = "skein_managed_certificates_unusable";
-        let help = "Managed certificates that this node failed to load";
+        let help = "Managed certificates that this node failed to load, usually for lack of their \
+                    data key";
         let mut gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         gauge.encode_gauge(&(self.local.unusable() as i64))
     }

@@ -34,7 +34,7 @@ struct TicketCollector(TicketKeys);
 
 impl Collector for TicketCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let help = "Whether new TLS session tickets use a key that the nodes share";
+        let help = "1 while new TLS session tickets use a key that the nodes share";
         let mut gauge = encoder.encode_descriptor(
             "skein_tls_ticket_key_shared",
             help,

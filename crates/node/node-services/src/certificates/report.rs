@@ -70,7 +70,8 @@ impl Collector for Metrics {
         let gauge = |value: u64| ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
 
         let name = "skein_service_certificates";
-        let help = "Service certificates that this node needs, by state";
+        let help = "Service certificates that this node needs: `valid`, `overdue` for renewal, or \
+                    `missing`, which includes expired";
         let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         for label in ["valid", "overdue", "missing"] {
             let count = needed.iter().filter(|it| state(it, now) == label).count();

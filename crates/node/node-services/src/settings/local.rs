@@ -162,7 +162,8 @@ impl LocalSettings {
     }
 
     pub fn register(&self, registry: &mut Registry) {
-        let help = "Failures of instances on this node to take a version of their Settings";
+        let help = "Times that an instance on this node crashed or stayed unhealthy on a version \
+                    of its Settings, or refused it";
         registry.register(
             "skein_service_settings_failures",
             help,

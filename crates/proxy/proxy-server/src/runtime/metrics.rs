@@ -166,7 +166,8 @@ const LISTENER_GAUGES: &[Definition<ListenerCounters>] = &[
     ),
     (
         "http_downstream_cx_parked",
-        "Idle HTTP/1 connections that are parked: after one second, or sooner under load",
+        "Idle HTTP/1 connections that are set aside to save memory, after a second (sooner if \
+         many are open)",
         |c| &c.connections_parked,
     ),
     (
@@ -238,7 +239,9 @@ fn encode_listeners(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources
 fn encode_rejected(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let mut metric = encoder.encode_descriptor(
         "http_downstream_rq_refused",
-        "Requests rejected as malformed, ambiguous, too large or too slow, by reason",
+        "Requests rejected as invalid: `malformed_head`, `malformed_body`, `body_too_large`, \
+         `head_too_large`, `target_too_long`, `version`, `transfer_coding`, `connect`, `timeout`, \
+         `http2` or `http3`",
         None,
         MetricType::Counter,
     )?;

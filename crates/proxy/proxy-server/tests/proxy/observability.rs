@@ -1,35 +1,10 @@
-//! Which metrics are exported, and that the documentation lists every metric and access log field.
+//! Which metrics are exported, and that the documentation lists every access log field.
 
 use testkit::eventually;
 
-use crate::harness::{Backend, TestProxy, config, fresh_address};
+use crate::harness::{TestProxy, config, fresh_address};
 
-const METRICS_PAGE: &str = include_str!("../../../../../docs/reference/metrics.md");
 const ACCESS_LOG_PAGE: &str = include_str!("../../../../../docs/operate/access-logs.md");
-
-#[tokio::test]
-async fn the_page_has_every_metric() {
-    // Some metrics are exported only if the config uses their feature.
-    let udp = format!(
-        "---\nkind: Listener\nname: names\nbind: '{}'\nprotocol: udp\nto: web\n",
-        fresh_address()
-    );
-    let backend = Backend::with_body("hi").await;
-    let proxy = TestProxy::start(&(config("", "outlier: {}", &[backend.address]) + &udp)).await;
-    proxy.get("/").await;
-    let metrics = proxy.metrics();
-    let lines_starting = |start| metrics.lines().filter_map(move |it| it.strip_prefix(start));
-    assert!(lines_starting("# TYPE ").count() > 0);
-    for line in lines_starting("# TYPE ") {
-        let (name, kind) = line.split_once(' ').unwrap();
-        let total = if kind == "counter" { "_total" } else { "" };
-        let row = format!("| `{name}{total}` | {kind} |");
-        assert!(
-            METRICS_PAGE.contains(&row),
-            "docs/reference/metrics.md lacks {row}"
-        );
-    }
-}
 
 #[tokio::test(flavor = "local", start_paused = true)]
 async fn a_cluster_has_only_gauges_until_its_first_use() {

@@ -59,7 +59,8 @@ const DISCARDED_DEFINITIONS: Metric = Metric {
 };
 const FAILURES: Metric = Metric {
     name: "plugin_failures",
-    help: "Plugin callbacks that failed, by reason",
+    help: "Plugin callbacks that failed: `trap`, `out_of_fuel` (exceeded `cpu_limit`) or \
+           `out_of_memory`",
 };
 const RESTARTS: Metric = Metric {
     name: "plugin_restarts",

@@ -8,11 +8,12 @@ use prometheus_client::metrics::MetricType;
 use crate::stats::buffer_memory::{BufferKind, BufferMemory};
 
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, memory: &BufferMemory) -> fmt::Result {
-    let help = "Memory of body buffers that counts against max_buffer_memory";
+    let help = "Memory of body buffers that counts against `max_buffer_memory`";
     encoder
         .encode_descriptor("skein_http_buffered_bytes", help, None, MetricType::Gauge)?
         .encode_gauge(&memory.used().cast_signed())?;
-    let help = "Bodies whose buffer could not grow because of max_buffer_memory";
+    let help = "Bodies whose `request`, `response` or `retry` buffer could not grow because of \
+                `max_buffer_memory`";
     let mut metric = encoder.encode_descriptor(
         "skein_http_buffer_overflows",
         help,

@@ -93,7 +93,7 @@ const CLUSTER_COUNTERS: &[Definition<ClusterCounters>] = &[
     ),
     (
         "cluster_upstream_cx_closed_unhealthy",
-        "Sessions closed because their endpoint turned unhealthy",
+        "Sessions that `probe.close_sessions` closed because their endpoint turned unhealthy",
         |c| &c.closed_unhealthy,
     ),
     (
@@ -196,7 +196,8 @@ fn encode_node_gauges(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSourc
         ),
         (
             "cluster_membership_healthy",
-            "Endpoints that health checks do not report as unhealthy",
+            "Endpoints that are not failing their health checks; with `probe.fail_closed`, those \
+             that pass",
             true,
         ),
     ] {

@@ -35,7 +35,8 @@ pub(super) fn encode(
     snapshots.retain(|(key, ejections)| {
         is_used(key) || ejections.overflows > 0 || ejections.enforced.iter().any(|it| *it > 0)
     });
-    let help = "Ejections, by detection type";
+    let help = "Ejections: `consecutive_5xx`, `consecutive_gateway_failure`, \
+                `consecutive_local_origin_failure`, `success_rate` or `failure_percentage`";
     let name = "cluster_outlier_detection_ejections_enforced";
     let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     for (key, ejections) in &snapshots {

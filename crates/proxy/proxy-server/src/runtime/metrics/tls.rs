@@ -83,7 +83,7 @@ fn encode_certificates(
     let label = names.label;
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |since| since.as_secs());
-    let help = "Time until a certificate that this node presents expires";
+    let help = "Time until a certificate that this node presents expires; negative once it has";
     let mut metric = encoder.encode_descriptor(names.expires_in, help, None, MetricType::Gauge)?;
     for status in statuses {
         for expiry in &status.expiries {
@@ -113,7 +113,9 @@ fn encode_certificates(
 fn encode_inspections(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let mut metric = encoder.encode_descriptor(
         "listener_tls_inspector",
-        "ClientHello messages inspected on passthrough listeners, by result",
+        "ClientHello messages inspected on passthrough listeners: `sni_found`, `sni_not_found`, \
+         `tls_not_found`, `client_hello_too_large`, `client_hello_malformed`, `timeout` or \
+         `closed`",
         None,
         MetricType::Counter,
     )?;

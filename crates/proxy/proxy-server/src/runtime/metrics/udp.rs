@@ -4,6 +4,7 @@ use std::fmt;
 
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
+use proxy_config::compiled::Protocol;
 
 use super::{Definition, MetricSources, encode_each};
 use crate::stats::counters::{ClusterCounters, ListenerCounters};
@@ -46,10 +47,19 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSource
     let listeners = || sources.listeners.iter().filter(|(name, _)| is_udp(name));
     let series = listeners().map(|(name, counters)| (&**name, &**counters));
     encode_each(encoder, LISTENERS, MetricType::Counter, "listener", series)?;
+    let protocols = sources.config.listeners.values().map(|it| &it.protocol);
+    let splits = Vec::from_iter(protocols.filter_map(|protocol| match protocol {
+        Protocol::Udp(udp) => Some(&udp.to),
+        _ => None,
+    }));
+    // A target's series starts at 0, so that `rate()` sees the first error.
     let series = sources
         .clusters
         .iter()
         .map(|(key, shared)| (&**key, &*shared.workers))
-        .filter(|(_, workers)| workers.iter().any(|c| c.datagrams_dropped.read() > 0));
+        .filter(|(key, workers)| {
+            splits.iter().any(|it| it.references_cluster(key))
+                || workers.iter().any(|c| c.datagrams_dropped.read() > 0)
+        });
     encode_each(encoder, CLUSTERS, MetricType::Counter, "cluster", series)
 }
