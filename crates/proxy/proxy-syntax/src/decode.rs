@@ -275,6 +275,8 @@ macro_rules! numbers {
 pub const PORT_OR_MAP: &str = "PortOrMap";
 /// The same for a field whose short form is a boolean.
 pub const BOOLEAN_OR_MAP: &str = "BooleanOrMap";
+/// Asks for a map, or for the text of a scalar, which may also be a JSON number.
+pub const SCALAR_OR_MAP: &str = "$scalar_or_map";
 
 impl<'de> Deserializer<'de> for Decoder<'_> {
     type Error = DecodeError;
@@ -340,6 +342,10 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
             }
             PORT_OR_MAP => self.deserialize_u16(visitor),
             BOOLEAN_OR_MAP => self.deserialize_bool(visitor),
+            SCALAR_OR_MAP => match &self.node.value {
+                Value::Scalar(text, Style::Bare) => visitor.visit_str(text),
+                _ => self.deserialize_any(visitor),
+            },
             _ => visitor.visit_newtype_struct(self),
         }
     }

@@ -1,9 +1,10 @@
 //! Weighted target clusters: the `to` field of routes and listeners.
 //!
 //! It has four forms: `to: web`, `to: { v1: 90, v2: 10 }`, `to: { service: api }`, and a list for
-//! targets with subsets and for several Services. An address may replace a cluster's name.
+//! clusters with subsets and for several Services. An address may replace a cluster's name.
 
 mod destination;
+mod subset_entry;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,12 +29,17 @@ use crate::value::labels::Labels;
 use crate::value::name::Reference;
 use crate::value::{default_one, is_default};
 pub(crate) use destination::{Destination, Traffic, cluster_dependency};
+use subset_entry::SubsetEntry;
 
 /// The key of `to: { service: NAME }`. With a number as its value, it names a cluster.
 const SERVICE_KEY: &str = "service";
 /// Beside `service: NAME`, the key of its port. Otherwise it names a cluster too.
 const PORT_KEY: &str = "port";
 const PORT_WITHOUT_SERVICE: &str = "only a Service has ports; set `service`, or remove `port`";
+/// With labels as its value, the subset of that Service.
+const SUBSET_KEY: &str = "subset";
+const SUBSET_WITHOUT_SERVICE: &str = "in a map, only `service: NAME` takes a subset; write a \
+    list, such as [{ cluster: web, subset: { version: v2 } }]";
 
 /// Weighted clusters, sorted, with each cluster and subset at most once. The weights sum to a
 /// non-zero `u32`. A slice, because a `BTreeMap` allocates for eleven entries and most routes have
@@ -85,8 +91,15 @@ impl<'de> Visitor<'de> for AnyForm {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut input: A) -> Result<Self::Value, A::Error> {
-        let (mut targets, mut port) = (Vec::new(), None);
+        let (mut targets, mut port, mut subset) = (Vec::new(), None, None);
         while let Some(key) = input.next_key::<ClusterRef>()? {
+            if key.to_string() == SUBSET_KEY {
+                match input.next_value()? {
+                    SubsetEntry::Weight(weight) => targets.push(Target::cluster(key, weight)),
+                    SubsetEntry::Labels(labels) => subset = Some(labels),
+                }
+                continue;
+            }
             if key.to_string() == PORT_KEY {
                 port = Some((key, input.next_value::<TextOrNumber>()?.0));
                 continue;
@@ -116,6 +129,11 @@ impl<'de> Visitor<'de> for AnyForm {
                 (None, Ok(weight)) => targets.push(Target::cluster(key, weight)),
                 (None, Err(_)) => return Err(A::Error::custom(PORT_WITHOUT_SERVICE)),
             }
+        }
+        if let Some(labels) = subset {
+            let target = targets.iter_mut().find(|it| it.service.is_some());
+            let target = target.ok_or_else(|| A::Error::custom(SUBSET_WITHOUT_SERVICE))?;
+            target.subset = labels;
         }
         if targets.len() > 1 && targets.iter().any(|target| target.service.is_some()) {
             return Err(A::Error::custom(
@@ -202,6 +220,7 @@ impl JsonSchema for Targets {
                     "properties": {
                         "service": { "type": "string" },
                         "port": { "type": ["string", "integer"] },
+                        "subset": { "type": "object", "additionalProperties": { "type": "string" } },
                     },
                 },
                 { "type": "array", "minItems": 1, "items": target },

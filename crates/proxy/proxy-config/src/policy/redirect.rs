@@ -87,6 +87,15 @@ pub enum Scheme {
     Https,
 }
 
+impl Scheme {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Http => "http",
+            Self::Https => "https",
+        }
+    }
+}
+
 impl RedirectSpec {
     /// The redirect of a listener with `redirect_to_https: port`.
     pub(crate) fn to_https(port: u16) -> Self {
@@ -165,10 +174,7 @@ impl RedirectSpec {
         Redirect {
             status: code.unwrap_or(MOVED_PERMANENTLY),
             other_status: code.unwrap_or(PERMANENT_REDIRECT),
-            scheme: scheme.map(|scheme| match scheme {
-                Scheme::Http => "http",
-                Scheme::Https => "https",
-            }),
+            scheme: scheme.map(Scheme::as_str),
             host: host.as_ref().map(|host| host.as_str().into()),
             port: *port,
             strip_port: *strip_port,

@@ -1,6 +1,6 @@
-//! The remedy for a redirect whose target is written as a URL is valid config.
+//! The URLs of redirects: the remedy for a target that is written as one, and those that `expect` names.
 
-use proxy_config::parse_documents;
+use proxy_config::{parse_documents, validate_config};
 
 /// The errors of a virtual host with this route.
 fn errors(route: &str) -> Vec<String> {
@@ -53,4 +53,29 @@ fn a_redirect_to_a_query_is_pointed_to_a_direct_response() {
         errors(&response.replace("URL", "'https://shop.test/a?b=c'")),
         [""; 0]
     );
+}
+
+#[test]
+fn an_expectation_names_the_scheme_of_its_request() {
+    let errors = |fields: &str| {
+        let host = format!(
+            "{{kind: VirtualHost, name: a, domains: [a.test], routes: [redirect: {{path: /new}}], \
+             expect: [{{get: /old, {fields}}}]}}"
+        );
+        let errors = validate_config(&crate::set(&host)).err();
+        crate::texts(&errors.unwrap_or_default()).join("\n")
+    };
+    assert_eq!(errors("redirect: 'http://a.test/new'"), "");
+    assert_eq!(errors("scheme: https, redirect: 'https://a.test/new'"), "");
+    // A route that fails to send plain requests to HTTPS must not pass.
+    let found = errors("redirect: 'https://a.test/new'");
+    assert!(found.contains("add `scheme: https`"), "{found}");
+    for wrong in [
+        "redirect: 'https://a.test/other'",
+        "scheme: http, redirect: 'https://a.test/new'",
+        "scheme: https, redirect: 'http://a.test/new'",
+    ] {
+        let found = errors(wrong);
+        assert!(found.contains("fix the routes or the"), "{found}");
+    }
 }

@@ -142,6 +142,26 @@ fn invalid_services_are_rejected_with_a_remedy() {
 }
 
 #[test]
+fn a_service_in_a_map_takes_a_subset_and_is_stored_as_0_6_reads_it() {
+    let stored = |to: &str| {
+        let host = format!("{{kind: VirtualHost, name: h, domains: [h.test], routes: [to: {to}]}}");
+        let host = parse_documents("in.yaml", &host).unwrap().remove(0);
+        let (key, json) = (host.key(), host.canonical_json());
+        assert_eq!(proxy_config::parse_value(&key, &json).unwrap(), host);
+        let newer = proxy_config::newer_than("0.6".parse().unwrap(), &key, &json);
+        assert!(newer.is_empty(), "{newer:?}");
+        String::from_utf8(json).unwrap()
+    };
+    for target in [
+        "{service: api, subset: {version: 2}}",
+        "{subset: {version: v2}, port: 80, service: api}",
+    ] {
+        assert_eq!(stored(target), stored(&format!("[{target}]")));
+    }
+    assert!(stored("{subset: 3, a: 1}").contains(r#"{"a":1,"subset":3}"#));
+}
+
+#[test]
 fn a_target_names_a_service_of_the_right_protocol() {
     let route = |fields| {
         format!("{{kind: VirtualHost, name: h, domains: [h.test], routes: [{{{fields}}}]}}")
@@ -161,6 +181,8 @@ fn a_target_names_a_service_of_the_right_protocol() {
         ),
         (route("to: {service: db}"), "takes no HTTP requests"),
         (route("to: {service: api, a: 1}"), "stands alone in a map"),
+        (route("to: {a: 1, subset: {v: x}}"), "write a list"),
+        (route("to: {service: api, subset: v2}"), "{ version: v2 }"),
         (
             route("to: [{service: api, cluster: a}]"),
             "exactly one of `cluster` and `service`",

@@ -24,7 +24,7 @@ const INHERITED: &str = "
     AuthorizeRuleSpec: name client_ips identities claims methods path path_prefix path_template
         path_regex grpc headers query unless
     RegexRewriteSpec: pattern substitution
-    Targets: service port
+    Targets: service port subset
     Target: cluster service port subset weight";
 
 const CLASSIFIED: &[(Class, &str)] = &[
@@ -40,7 +40,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
         LogConditionSpec: errors statuses flags min_duration sample_percent
         LogSelectionSpec: logs when
         TracingSpec: protocol trusted_ca headers service_name attributes header_attributes
-        Expectation: get method host headers client_ip to status redirect
+        Expectation: get method scheme host headers client_ip to status redirect
         Settings: schemas unchecked
         Cluster: edge_namespaces
         GrantSpec: ports hosts skip_filters

@@ -18,7 +18,7 @@ use crate::kind::virtual_host::decision::{Decision, Facts, Handler, decide_in};
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::matching::RequestView;
 use crate::matching::headers::TextHeaders;
-use crate::policy::redirect::RequestUrl;
+use crate::policy::redirect::{RequestUrl, Scheme};
 use crate::validation::{Validator, exactly_one};
 use crate::value::cluster_ref::ClusterRef;
 use crate::value::host::{Authority, Domain, split_host};
@@ -41,6 +41,13 @@ pub struct Expectation {
     /// Default: `GET`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub method: Option<Method>,
+    /// The scheme, which a redirect keeps unless it sets another. Write `https` for a site that is
+    /// served over TLS.
+    ///
+    /// Default: `http`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.7"))]
+    pub scheme: Option<Scheme>,
     /// The host.
     ///
     /// Default: one of the virtual host's domains.
@@ -69,7 +76,7 @@ pub struct Expectation {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
-    /// The expected redirect URL, for a request over http.
+    /// The expected redirect URL.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -93,6 +100,7 @@ impl Expectation {
         let Self {
             get,
             method: _,
+            scheme: _,
             host,
             headers: _,
             client_ip: _,
@@ -127,20 +135,30 @@ impl Expectation {
 
     /// Runs the test against the compiled virtual host, and returns the error if it fails.
     pub(super) fn run(&self, namespace: &Arc<str>, host: &Arc<VirtualHost>) -> Option<String> {
-        self.route(namespace, host).unwrap_or_else(|error| {
-            let uri = &self.get;
-            (self.status != Some(INVALID_PATH)).then(|| {
+        let route = |scheme| self.route(namespace, host, scheme);
+        match route(self.scheme.unwrap_or(Scheme::Http)) {
+            Ok(None) => None,
+            Ok(Some(mismatch)) if self.scheme.is_none() && route(Scheme::Https) == Ok(None) => {
+                Some(format!(
+                    "{mismatch}; add `scheme: https` to the expectation if the site is served over \
+                     TLS, or fix the routes"
+                ))
+            }
+            Ok(Some(mismatch)) => Some(format!("{mismatch}; fix the routes or the expectation")),
+            Err(error) => (self.status != Some(INVALID_PATH)).then(|| {
                 format!(
-                    "{uri} gets a 400, because {error}; fix `escaped_slashes` or the expectation"
+                    "{} gets a 400, because {error}; fix `escaped_slashes` or the expectation",
+                    self.get
                 )
-            })
-        })
+            }),
+        }
     }
 
     fn route(
         &self,
         namespace: &Arc<str>,
         host: &Arc<VirtualHost>,
+        scheme: Scheme,
     ) -> Result<Option<String>, PathError> {
         let uri = &*self.get;
         let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
@@ -153,7 +171,7 @@ impl Expectation {
             .collect();
         let any_host = any_host(host.domains());
         let request_url = RequestUrl {
-            scheme: "http",
+            scheme: scheme.as_str(),
             host: self.host.as_deref().unwrap_or(&any_host),
             path: &path,
             query,
@@ -178,8 +196,7 @@ impl Expectation {
             .unwrap_or_default();
         let decision = decide_in(host, &[], &request, WithoutListener).ok();
         let mismatch = self.mismatch(namespace, decision, method, &request_url);
-        Ok(mismatch
-            .map(|it| format!("{method} {uri}{from} {it}; fix the routes or the expectation")))
+        Ok(mismatch.map(|it| format!("{method} {uri}{from} {it}")))
     }
 
     fn mismatch(
