@@ -223,6 +223,12 @@ fn a_deletion_is_reported_as_opening_access_only_if_it_does() {
     mesh.apply(harmless);
     assert!(!delete("Defaults/default").ok().stderr.contains(OPENS));
 
+    mesh.apply(&harmless.replace("email", "directory: 'https://ca.test/acme', email"));
+    let refused = delete("Defaults/default").exits(1).stdout;
+    assert!(refused.contains("Defaults acme"), "{refused}");
+    let accepted = ["config", "delete", "Defaults/default", "--accept-impact"];
+    mesh.skein(&accepted).ok();
+
     mesh.apply("{kind: KeyPolicy, name: shop, prefix: shop/, values: json}");
     mesh.skein(&["put", "shop/debug", "false"]).ok();
     let refused = delete("KeyPolicy/shop").exits(1).stdout;

@@ -50,10 +50,12 @@ pub(super) fn hosts(facts: &Facts) -> Check {
     check
 }
 
-/// Whether one of its instances is being restarted on purpose. That ends with its `start_timeout`.
+/// Whether an instance is being restarted on purpose, and all the others are healthy.
 pub(super) fn is_restarting(service: &ServiceInstances) -> bool {
-    let mut holders = service.holders.iter().flatten();
-    holders.any(|it| it.report.is_restarting && !it.report.has_exited)
+    let reports = service.holders.iter().flatten().map(|it| &it.report);
+    let (restarting, others): (Vec<_>, Vec<_>) =
+        reports.partition(|it| it.is_restarting && !it.has_exited);
+    !restarting.is_empty() && others.iter().all(|it| it.is_healthy)
 }
 
 /// A healthy worker serves no calls, so workers count only if no instance listens.
@@ -68,4 +70,25 @@ fn is_down(service: &ServiceInstances) -> bool {
     let has_unhealthy = states().any(|it| it == InstanceHealth::Unhealthy)
         || probes().any(|it| it.failure.is_some());
     has_unhealthy && !has_healthy
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_restart_explains_only_the_instances_that_are_restarting() {
+        let (restarting, healthy) = (json!({"is_restarting": true}), json!({"is_healthy": true}));
+        for (holders, expected) in [
+            (json!([restarting]), true),
+            (json!([restarting, healthy]), true),
+            (json!([restarting, {"is_healthy": false}]), false),
+            (json!([healthy]), false),
+        ] {
+            let service = serde_json::from_value(json!({ "holders": holders })).unwrap();
+            assert_eq!(is_restarting(&service), expected, "{holders}");
+        }
+    }
 }

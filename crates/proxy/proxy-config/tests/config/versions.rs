@@ -67,6 +67,8 @@ fn everything_newer_than_the_previous_release_declares_its_version() {
     for kind in schema["oneOf"].as_array().unwrap() {
         walk.visit(kind, kind["title"].as_str().unwrap());
     }
+    // This spelling is stored as a list, which 0.6 reads.
+    assert!(walk.found.remove("#Targets.subset"));
     let new: Vec<_> = walk.found.difference(&accepted).collect();
     assert!(
         new.is_empty(),

@@ -41,7 +41,9 @@ pub(super) fn compare(before: &ConfigSet, after: &ConfigSet, findings: &mut Find
         removed.retain(|it| !it.starts_with(&format!("namespaces[{name}]")));
     }
     if spec(after).is_none() {
-        removed.retain(|it| !UNPROTECTIVE_FIELDS.contains(&it.as_str()));
+        // Without its own CA, the mesh would send its host names to a public one.
+        let names_ca = |field: &str| !old[field]["directory"].is_null();
+        removed.retain(|it| !UNPROTECTIVE_FIELDS.contains(&it.as_str()) || names_ca(it));
     }
     for path in removed {
         let gap = Gap::lost(REMOVED_FIELD, "is removed");
