@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
 # tier: long
-# area: operations proxy services store tls changes
+# area: operations proxy services store tls changes compat
 # summary: The pages of docs/guide in order on one mesh, as an ordinary user with sudo, and then their Undo sections
 # needs: root ip nft unshare nsenter setpriv curl openssl etcdctl pebble prometheus apt dpkg-deb
-# needs: /usr/bin/python3=apt:python3 sudo=apt:sudo scp=apt:openssh-client jq=apt:jq
-# takes: 6m
-# timeout: 30m
+# needs: /usr/bin/python3=apt:python3 sudo=apt:sudo scp=apt:openssh-client jq=apt:jq cargo git
+# takes: 9m
+# timeout: 60m
 """Follows the guide as its reader would, checks that everything still works at the end, and undoes it in reverse.
 
     tests/system/run guide                       all pages
@@ -22,6 +22,8 @@ The check prints each command with its real output. A page is read like this:
   comment may follow a `#!` line. Other blocks are illustrations, and must not be shell commands.
 
 A page that needs more has an entry in the PAGES of a module: see `Page` in world.py.
+
+upgrade.md needs a binary of the latest release, which tests/compat/release builds unless SKEIN_PREVIOUS names one.
 """
 
 import sys
@@ -29,6 +31,7 @@ import sys
 import mesh_pages
 import site_pages
 import store_pages
+import upgrade_page
 from harness.checks import check, passed
 from harness.sandbox import sandbox
 from pages import GUIDE
@@ -42,7 +45,7 @@ keys.md from-code.md locks.md guarantees.md logins.md monitoring.md backups.md
 machines.md upgrade.md lost-quorum.md troubleshooting.md limits.md
 """.split()
 CREATE_THE_MESH = ["install.md", "three-machines.md"]
-PAGES = mesh_pages.PAGES | site_pages.PAGES | store_pages.PAGES
+PAGES = mesh_pages.PAGES | site_pages.PAGES | store_pages.PAGES | upgrade_page.PAGES
 
 
 def choose_pages(arguments: list[str]) -> list[str]:
@@ -57,29 +60,45 @@ def choose_pages(arguments: list[str]) -> list[str]:
     return names
 
 
+def follow(reader: Reader) -> None:
+    print(f"--- {reader.name}", flush=True)
+    reader.follow(reader.steps)
+    if reader.page.verify:
+        reader.page.verify(reader.world)
+    passed(f"the commands of {reader.name} work")
+
+
+def undo(reader: Reader) -> None:
+    print(f"--- {reader.name}: Undo", flush=True)
+    reader.follow(reader.undo)
+    if reader.page.verify_undone:
+        reader.page.verify_undone(reader.world)
+    passed(f"{reader.name} is undone")
+
+
 def main() -> None:
+    names = choose_pages(sys.argv[1:])
+    if "upgrade.md" in names:
+        # Before the isolation, because a build needs the network.
+        upgrade_page.find_release()
     with sandbox(isolated=True) as box:
-        names, world = choose_pages(sys.argv[1:]), World(box)
+        world = World(box)
         readers = [Reader(world, name, PAGES.get(name, Page())) for name in names]
         for reader in readers:
-            print(f"--- {reader.name}", flush=True)
             if reader.page.prepare:
                 reader.page.prepare(world)
-            reader.follow(reader.steps)
-            if reader.page.verify:
-                reader.page.verify(world)
-            passed(f"the commands of {reader.name} work")
+            if reader.page.starts_undone:
+                undo(reader)
+            follow(reader)
         world.fire_timers()
         for reader in readers:
             if reader.page.verify:
                 reader.page.verify(world)
                 passed(f"what {reader.name} set up still works")
         for reader in reversed([it for it in readers if it.undo]):
-            print(f"--- {reader.name}: Undo", flush=True)
-            reader.follow(reader.undo)
-            if reader.page.verify_undone:
-                reader.page.verify_undone(world)
-            passed(f"{reader.name} is undone")
+            undo(reader)
+            if reader.page.starts_undone:
+                follow(reader)
 
 
 if __name__ == "__main__":

@@ -1,24 +1,26 @@
 """Stand-ins and checks for the pages that create, change and repair the mesh."""
 
+from pathlib import Path
+
 from harness.checks import check, check_equal, until
 from world import Page, World
 
 CLONE = "skein"
 SLOW_BUILD = "it takes many minutes, and systemd.py installs what it builds"
-NO_OLD_BINARY = "both packages have the same binary, and the checks of the area compat run the previous release"
 WITNESS = "guide-check/before-recovery"
 
 
-def version(world: World) -> str:
-    return world.box.skein("--version").split()[1]
+def this_build(world: World) -> Path:
+    return world.box.home / "bin/skein"
 
 
 def enter_clone(world: World) -> None:
     world.laptop.run("mkdir", "-p", CLONE)
 
 
-def build_package(world: World, suffix: str = "") -> None:
-    world.build_package(world.laptop.home / CLONE / "target/packages", version(world) + suffix)
+def build_package(world: World) -> None:
+    name = f"skein_{world.version_of(this_build(world))}_amd64.deb"
+    world.build_package(world.laptop.home / CLONE / "target/packages" / name, this_build(world))
 
 
 def check_no_node(world: World) -> None:
@@ -35,13 +37,6 @@ def check_uninstalled(world: World, *names: str) -> None:
 def check_removed(world: World) -> None:
     world.wait_until_synced()
     check_uninstalled(world, "m4")
-
-
-def check_package(world: World, suffix: str) -> None:
-    for machine in (*world.servers, world.laptop):
-        installed = machine.run("dpkg-query", "--show", "--showformat=${Version}", "skein")
-        check_equal(f"the package on {machine.name}", installed, version(world) + suffix)
-    world.wait_until_synced()
 
 
 def check_recovered(world: World) -> None:
@@ -66,17 +61,6 @@ PAGES = {
         verify=World.wait_until_synced, verify_undone=lambda world: check_uninstalled(world, "m1", "m2", "m3")
     ),
     "machines.md": Page(builds_on=["routing.md"], verify=check_removed),
-    "upgrade.md": Page(
-        builds_on=["site.md"],
-        not_run={
-            "laptop$ git pull": "the machines reach no repository",
-            "laptop$ packaging/build": SLOW_BUILD,
-            "laptop$ skein downgrade": NO_OLD_BINARY,
-        },
-        after={"laptop$ packaging/build": lambda world: build_package(world, "+next")},
-        verify=lambda world: check_package(world, "+next"),
-        verify_undone=lambda world: check_package(world, ""),
-    ),
     "lost-quorum.md": Page(builds_on=["site.md"], prepare=write_witness, verify=check_recovered),
     "troubleshooting.md": Page(
         builds_on=["services.md"],

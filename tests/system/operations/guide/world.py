@@ -34,7 +34,7 @@ CONTROL = """Package: skein
 Version: {version}
 Architecture: all
 Maintainer: The Skein maintainers
-Description: the package of packaging/build, with a link to the binary under test
+Description: the package of packaging/build, with a link to the binary
 """
 
 
@@ -80,9 +80,10 @@ class World:
 
         until(f"{', '.join(expected)} are SYNCED", is_synced)
 
-    def build_package(self, directory: Path, version: str) -> None:
+    def build_package(self, deb: Path, program: Path) -> None:
         """Stands in for packaging/build, which takes minutes, with the same units, config and maintainer scripts."""
-        root, packaging = self.box.home / f"package-{version}", ROOT / "packaging"
+        root, packaging = self.box.home / "package", ROOT / "packaging"
+        shutil.rmtree(root, ignore_errors=True)
         for target, files in {
             "DEBIAN": (packaging / "deb").iterdir(),
             "etc/skein": [packaging / "node.yaml"],
@@ -97,11 +98,14 @@ class World:
             script.chmod(0o755)
         for name in ("docs", "config-examples"):
             (root / "usr/share/doc/skein" / name).symlink_to(ROOT / name)
-        (root / "usr/bin/skein").symlink_to(self.box.home / "bin/skein")
+        (root / "usr/bin/skein").symlink_to(program)
         (root / "DEBIAN/conffiles").write_text("/etc/skein/node.yaml\n")
-        (root / "DEBIAN/control").write_text(CONTROL.format(version=version))
-        self.laptop.run("mkdir", "-p", directory)
-        self.laptop.run("dpkg-deb", "--root-owner-group", "--build", root, directory / f"skein_{version}_amd64.deb")
+        (root / "DEBIAN/control").write_text(CONTROL.format(version=self.version_of(program)))
+        self.laptop.run("mkdir", "-p", deb.parent)
+        self.laptop.run("dpkg-deb", "--root-owner-group", "--build", root, deb)
+
+    def version_of(self, program: Path) -> str:
+        return self.box.run(program, "--version").split()[1]
 
     def _set_up(self, machine: Server) -> None:
         for program in ("/usr/bin/systemctl", "/usr/bin/journalctl", "/usr/sbin/reboot", "/usr/sbin/poweroff"):
@@ -150,6 +154,9 @@ class Page:
     verify: Hook | None = None
     # Checks the effect of the section "Undo".
     verify_undone: Hook | None = None
+    # Whether the page starts from the state that its "Undo" leaves, whereas the other pages need the state that it ends
+    # in. The check then follows "Undo" before the page too, and follows the page again after the final "Undo".
+    starts_undone: bool = False
     before: Mapping[str, Hook] = field(default_factory=dict)
     after: Mapping[str, Hook] = field(default_factory=dict)
     # Commands that the check does not run, each with the reason. Their hooks do run.
