@@ -145,7 +145,9 @@ class Guest(Host):
             (copy / name).unlink(missing_ok=True)
             (copy / name).write_text(text)
         self.box.run("chroot", copy, "systemctl", "enable", "systemd-networkd")
-        self.box.run("chroot", copy, "systemctl", "mask", "timers.target", "getty.target", "e2scrub_reap")
+        # Debian's own timers would compete with the check for the emulated CPU.
+        timers = [it.name for it in (copy / "lib/systemd/system").glob("*.timer")]
+        self.box.run("chroot", copy, "systemctl", "mask", *timers, "getty.target", "e2scrub_reap")
         self.box.run("mke2fs", "-q", "-t", "ext4", "-d", copy, "disk.img", "6G", seconds=GUEST_SECONDS)
         self.box.cleanup.callback((self.box.home / "disk.img").unlink)
         shutil.rmtree(copy)

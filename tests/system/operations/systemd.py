@@ -6,7 +6,7 @@
 # needs: qemu-system-x86_64=apt:qemu-system-x86 ssh=apt:openssh-client
 # takes: 10m
 # timeout: 45m
-"""Follows docs/start/install.md, and checks what it says about the package and the unit.
+"""Follows docs/start/install.md, and checks what it says about the package and its units.
 
 The guest needs a core to itself: with much less, an emulated debug build misses its TLS handshake timeout.
 """
@@ -51,6 +51,10 @@ systemctl restart systemd-resolved
 SNAPSHOTS = "snapshot-dir: /var/backups/skein\nsnapshot-interval: 20s\n"
 WATCHDOG_SECONDS = 45
 WATCHDOG_DROP_IN = "/run/systemd/system/skein.service.d/watchdog.conf"
+RENEWAL = "skein-renew@scraper"
+LOGIN = "/home/scraper/.config/skein/contexts/default"
+# As in the guest's /etc/environment, which units do not read. The unit's own timeout is 50 s.
+RENEWAL_DROP_IN = "[Service]\nEnvironment=SKEIN_TIMEOUT=45s\n"
 
 until = partial(checks.until, seconds=GUEST_SECONDS)
 eventually = partial(checks.eventually, seconds=GUEST_SECONDS)
@@ -96,6 +100,39 @@ class Unit:
         previous = self["MainPID"]
         self.systemctl("kill", f"--signal={signal}")
         return self.serves("https") and self["MainPID"] != previous
+
+
+class Renewal:
+    """skein-renew@.timer, for an ordinary user who runs no command after logging in."""
+
+    def __init__(self, unit: Unit) -> None:
+        self.unit, self.guest = unit, unit.guest
+
+    def show(self, suffix: str, name: str) -> str:
+        return self.guest.run("systemctl", "show", "--value", f"--property={name}", f"{RENEWAL}.{suffix}").strip()
+
+    def has_run(self) -> bool:
+        """Whether the service has run since the boot, and its latest run has succeeded."""
+        has_exited = self.show("service", "ExecMainExitTimestampMonotonic") != "0"
+        return has_exited and self.show("service", "ActiveState") == "inactive"
+
+    def credentials(self) -> ssl.SSLContext:
+        """The login's files as they are now, read as their user."""
+        files = [self.guest.run("sudo", "-u", "scraper", "cat", f"{LOGIN}/{it}.pem") for it in ("ca", "cert", "key")]
+        tls = ssl.create_default_context(cadata=files[0])
+        tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        tls.load_cert_chain(self.guest.write("scraper.pem", files[1] + files[2]))
+        return tls
+
+    def scrapes(self, tls: ssl.SSLContext) -> bool:
+        response = request(f"https://{self.guest.address}:9901/metrics", tls=tls, seconds=GUEST_SECONDS)
+        return response.status == 200 and "skein_" in response.text
+
+    def is_refused(self, tls: ssl.SSLContext) -> bool:
+        try:
+            return not self.scrapes(tls)
+        except ssl.SSLError:
+            return True
 
 
 def check_installation(unit: Unit) -> None:
@@ -201,11 +238,39 @@ def check_invalid_settings(unit: Unit) -> None:
     unit.guest.shell("sed -i /no-such-flag/d /etc/skein/node.yaml")
 
 
-def check_life_cycle(unit: Unit) -> None:
+def check_renewal(renewal: Renewal) -> None:
+    unit, guest = renewal.unit, renewal.guest
+    token = unit.skein("token", "create", "--role=monitor").strip()
+    guest.shell(f"useradd --create-home scraper; sudo -u scraper skein login {token} --name scraper")
+    drop_in = f"/etc/systemd/system/{RENEWAL}.service.d/emulation.conf"
+    guest.shell(f"install -D -m 644 /dev/stdin {drop_in}; systemctl daemon-reload", stdin=RENEWAL_DROP_IN)
+    guest.run("systemctl", "enable", "--now", f"{RENEWAL}.timer")
+    eventually("the renewal timer runs its service at once", renewal.has_run)
+
+    first, certificate = renewal.credentials(), guest.run("cat", f"{LOGIN}/cert.pem")
+    confirm(renewal.scrapes(first), "the login's files read the metrics")
+    unit.skein("ca", "rotate", "--now")
+    eventually("a rotation of the CA invalidates those files", lambda: renewal.is_refused(first))
+    eventually("a later run renews the certificate", lambda: guest.run("cat", f"{LOGIN}/cert.pem") != certificate)
+    eventually("the new files read the metrics", lambda: renewal.scrapes(renewal.credentials()))
+    check_equal("the files of other users", guest.run("find", f"{LOGIN}/", "!", "-user", "scraper"), "")
+    until("the node works", unit.works)
+
+
+def check_failed_renewal(renewal: Renewal) -> None:
+    journal = partial(renewal.guest.run, "journalctl", f"--unit={RENEWAL}.service", "--output=cat")
+    confirm("ETCDCTL" not in journal() and "Finished" not in journal(), "a renewal that succeeds logs nothing")
+    renewal.unit.skein("identity", "revoke", "scraper")
+    eventually("the journal reports a revoked login", lambda: "was revoked" in journal("--priority=err"))
+
+
+def check_life_cycle(unit: Unit, renewal: Renewal) -> None:
     guest = unit.guest
     guest.reboot()
     eventually("the node works after a reboot", unit.works)
     eventually("so do the service and its name", lambda: calls_api(guest) and guest.run("getent", "hosts", "api.skein"))
+    eventually("so does the renewal timer", renewal.has_run)
+    check_failed_renewal(renewal)
 
     pid = unit["MainPID"]
     guest.shell("apt-get install --yes --reinstall ./target/packages/skein_*.deb")
@@ -214,6 +279,8 @@ def check_life_cycle(unit: Unit) -> None:
 
     guest.shell("apt-get purge --yes skein; test ! -e /usr/bin/skein; test ! -e /etc/skein/node.yaml")
     confirm(all(is_refused(guest.address, port) for port in (80, 443, 2379)), "a purge closes the node's ports")
+    guest.shell("! ls /etc/systemd/system/timers.target.wants/skein-*")
+    confirm(renewal.show("timer", "ActiveState") == "inactive", "it stops and disables the renewal timer")
     guest.shell("id skein; ls /var/backups/skein/*.skein")
     guest.shell("apt-get install --yes ./target/packages/skein_*.deb; systemctl enable --now skein")
     eventually("it keeps the user, the snapshots and the data, which a new installation serves", unit.works)
@@ -224,18 +291,20 @@ def main() -> None:
     with sandbox(isolated=True) as box:
         package, bridge = build_packages(box)[0], Bridge(box)
         unit = Unit(Guest(bridge, root))
+        renewal = Renewal(unit)
         try:
             unit.guest.upload(package, f"target/packages/{package.name}")
             check_installation(unit)
             log_in(unit)
             check_hardening(unit, Upstream("shop", bridge.gateway, handler=Greeted))
             check_services(unit)
+            check_renewal(renewal)
             check_restart(unit)
             check_failures(unit)
             check_invalid_settings(unit)
-            check_life_cycle(unit)
+            check_life_cycle(unit, renewal)
         except Exception:
-            box.write("journal.log", unit.guest.attempt("journalctl", "--unit=skein").stdout)
+            box.write("journal.log", unit.guest.attempt("journalctl", "--unit=skein*").stdout)
             raise
 
 
