@@ -91,7 +91,8 @@ def init_and_join(bridge: Bridge) -> None:
     reader.stop_nodes()
     reader.follow([*(Command(it.name, move_aside.step) for it in (*servers, agent)), *start])
     wait_until_synced(servers[2], 3, "sudo")
-    confirm(servers[2].attempt("sudo", "skein", "get", "shop/workers").returncode == 4, "starting over makes a new mesh")
+    old_key = servers[2].attempt("sudo", "skein", "get", "shop/workers")
+    confirm(old_key.returncode == 4, "starting over makes a new mesh")
 
 
 def manual_setup(bridge: Bridge) -> None:
