@@ -747,12 +747,14 @@ background:
       routes:
         - { match: { path: /old }, redirect: { path: /new } }
         - { match: { path: /gone }, respond: { status: 410 } }
+        - { match: { path: /shadow }, to: { service: shadow, port: 80, subset: { version: v1 } } }
         - to: app
           filters: [{ jwt: { issuer: pem, jwks: { pem: $public_key } } }, { rate_limit: { requests: 9, per: 1s, by: { claim: sub } } }]
           mirror: [{ to: registered, percent: 100, keep_host: true }, { service: shadow, port: 80, subset: { version: v1 } }]
       expect:
         - { get: /, method: POST, host: other.test, headers: { x-a: a }, client_ip: 10.0.0.1, to: app }
         - { get: /old, redirect: "http://other.test/new" }
+        - { get: /old, scheme: https, redirect: "https://other.test/new" }
         - { get: /gone, status: 410 }
   requests: [{}]
 
