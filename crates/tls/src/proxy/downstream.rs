@@ -113,7 +113,7 @@ impl ServerContext {
     /// version are unchanged.
     ///
     /// # Errors
-    /// As for [`ServerContext::load`], but a certificate that this context lists too is no error.
+    /// As for [`ServerContext::load`], except for the certificates that this context already lists.
     pub fn reconfigure(&self, settings: ServerSettings) -> Result<Self, LoadError> {
         Self(self.0.reconfigure(settings)?, WarningLimit::default())
             .refuse_unusable(&self.settings().certificates)
