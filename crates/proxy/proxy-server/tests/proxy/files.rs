@@ -21,6 +21,8 @@ use crate::http2;
 
 /// The mtime of every file.
 const MODIFIED: &str = "Sun, 09 Sep 2001 01:46:40 GMT";
+/// The manual promises that requests see a change after this time.
+const VALIDITY: Duration = Duration::from_millis(100);
 
 /// A proxy that may serve `www`, in which `www/data` is its data directory.
 struct Site {
@@ -385,6 +387,8 @@ async fn large_files_stream_over_both_protocols_and_through_filters() {
     assert_eq!(site.ask("GET /a.txt", &cached).await.status, 304);
     // The same inode, size and mtime.
     site.write("a.txt", content.replace("5000", "five"));
+    // If the requests above took seconds, the file was old enough to be cached.
+    tokio::time::sleep(VALIDITY).await;
     assert_eq!(site.ask("GET /a.txt", &cached).await.status, 200);
 }
 

@@ -6,10 +6,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use testkit::eventually;
 
-use super::Site;
-
-/// The manual promises that requests see a change after this time.
-const VALIDITY: Duration = Duration::from_millis(100);
+use super::{Site, VALIDITY};
 
 impl Site {
     /// Until the files are old enough to be cached.
