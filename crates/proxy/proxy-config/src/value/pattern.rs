@@ -1,7 +1,6 @@
 //! Regular expressions and path templates.
 //!
-//! Both are limited in size and match in linear time. For the route index, this module also
-//! extracts the literal prefix and the literal substrings that every match must have.
+//! Both are limited in size and match in linear time.
 //!
 //! An expression is compiled when it is parsed, unless a config of this process already has it. So
 //! a request never waits for a compilation.
@@ -9,6 +8,7 @@
 mod engine;
 #[cfg(test)]
 mod equivalence_tests;
+mod literals;
 mod syntax;
 mod unicode;
 
@@ -17,7 +17,6 @@ use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 
 use regex_automata::util::captures::Captures;
-use regex_syntax::hir::{Class, ClassBytes, Hir, HirKind};
 
 use super::interner::{Interned, Interner};
 use super::{ValueError, text_form};
@@ -83,10 +82,11 @@ impl FromStr for Pattern {
             // Parse it unanchored first: `a)|(b` is invalid, but would parse inside the group.
             let expression = Expression::parse(text)?;
             expression.check_anchored()?;
+            let literals = &expression.rest.literals;
             Ok(Compiled {
                 matcher: Matcher::new(&expression)?,
-                start: start(&expression.hir),
-                literals: literals(&expression.hir),
+                start: literals.path_start(&expression.prefix),
+                literals: literals.substrings(&expression.prefix),
             })
         };
         PATTERNS.get_or_compile(text, compile).map(Self)
@@ -155,64 +155,6 @@ text_form!(
     "A regular expression in RE2 syntax that may match anywhere. Use `^` and `$` to anchor it.",
     "^.{1,1024}$"
 );
-
-/// See [`Pattern::start`].
-fn start(hir: &Hir) -> Box<str> {
-    let mut literal = Vec::new();
-    literal_start(hir, &mut literal);
-    let literal = String::from_utf8(literal).ok();
-    let path = literal.filter(|it| it.starts_with('/'));
-    path.unwrap_or_default().into()
-}
-
-/// Collects the bytes that every match starts with, and returns whether `hir` is entirely literal.
-fn literal_start(hir: &Hir, out: &mut Vec<u8>) -> bool {
-    match hir.kind() {
-        HirKind::Empty | HirKind::Look(_) => true,
-        HirKind::Literal(literal) => {
-            out.extend_from_slice(&literal.0);
-            true
-        }
-        HirKind::Capture(capture) => literal_start(&capture.sub, out),
-        HirKind::Concat(parts) => parts.iter().all(|part| literal_start(part, out)),
-        _ => false,
-    }
-}
-
-/// See [`Pattern::literals`].
-fn literals(hir: &Hir) -> Box<[Box<[u8]>]> {
-    let mut pieces = vec![Vec::new()];
-    collect_literals(hir, &mut pieces);
-    let pieces = pieces.iter().filter(|piece| !piece.is_empty());
-    pieces.map(|it| it.to_ascii_lowercase().into()).collect()
-}
-
-/// Extends the last substring, and starts a new one after anything that is not a literal.
-fn collect_literals(hir: &Hir, pieces: &mut Vec<Vec<u8>>) {
-    let last = pieces.last_mut().expect("pieces is never empty");
-    match hir.kind() {
-        HirKind::Empty | HirKind::Look(_) => {}
-        HirKind::Literal(literal) => last.extend_from_slice(&literal.0),
-        HirKind::Class(Class::Bytes(class)) if let Some(letter) = letter(class) => {
-            last.push(letter)
-        }
-        HirKind::Capture(capture) => collect_literals(&capture.sub, pieces),
-        HirKind::Concat(parts) => parts.iter().for_each(|part| collect_literals(part, pieces)),
-        HirKind::Repetition(repetition) if repetition.min > 0 => {
-            collect_literals(&repetition.sub, pieces);
-            pieces.push(Vec::new());
-        }
-        _ => pieces.push(Vec::new()),
-    }
-}
-
-/// The letter, if the class holds only its upper and lower case, as `(?i)` produces.
-fn letter(class: &ClassBytes) -> Option<u8> {
-    let mut bytes = class.iter().flat_map(|range| range.start()..=range.end());
-    let first = bytes.next()?;
-    let is_letter = bytes.all(|other| other.eq_ignore_ascii_case(&first));
-    is_letter.then_some(first)
-}
 
 /// A path with variables: `/users/{id}/files/{*rest}`.
 #[derive(Debug, Clone, PartialEq, Eq)]

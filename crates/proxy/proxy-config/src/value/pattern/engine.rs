@@ -15,7 +15,7 @@ use regex_automata::util::primitives::NonMaxUsize;
 use regex_automata::{Anchored, Input, meta};
 use regex_syntax::hir::{Hir, Look};
 
-use super::syntax::{Expression, PATTERN_SIZE_MAX, Split, invalid, parse_hir};
+use super::syntax::{Expression, PATTERN_SIZE_MAX, Rest, invalid, parse_hir};
 use crate::value::ValueError;
 use crate::value::interner::{Interned, Interner};
 
@@ -38,6 +38,7 @@ pub(super) struct Matcher {
     length_min: usize,
     prefix: Box<[u8]>,
     rest: Interned<str, WholeRest>,
+    _parsed: Interned<str, Rest>,
 }
 
 /// Matches from the end of the prefix to the end of the value.
@@ -52,6 +53,7 @@ pub(super) enum Searcher {
     AtStart {
         prefix: Box<[u8]>,
         rest: Interned<str, CapturingRest>,
+        _parsed: Interned<str, Rest>,
     },
     Anywhere(meta::Regex),
 }
@@ -73,7 +75,7 @@ pub(super) struct TwoPass {
 
 impl Matcher {
     pub(super) fn new(expression: &Expression<'_>) -> Result<Self, ValueError> {
-        let Split { prefix, rest, .. } = expression.split();
+        let rest = &**expression.rest.key();
         let compile = || {
             let hir = Hir::concat(vec![parse_hir(rest)?, Hir::look(Look::End)]);
             match dfa(&hir) {
@@ -82,9 +84,10 @@ impl Matcher {
             }
         };
         Ok(Self {
-            length_min: expression.hir.properties().minimum_len().unwrap_or(0),
-            prefix,
+            length_min: (expression.prefix.len()).saturating_add(expression.rest.length_min),
+            prefix: expression.prefix.clone(),
             rest: WHOLE_RESTS.get_or_compile(rest, compile)?,
+            _parsed: expression.rest.clone(),
         })
     }
 
@@ -102,14 +105,13 @@ impl Matcher {
 
 impl Searcher {
     pub(super) fn new(expression: &Expression<'_>) -> Result<Self, ValueError> {
-        let starts = expression.hir.properties().look_set_prefix();
-        if !starts.contains(Look::Start) {
-            return general(expression, &expression.hir, Anchored::No).map(Self::Anywhere);
+        let is_at_start =
+            expression.is_anchored || (expression.prefix.is_empty() && expression.rest.is_anchored);
+        if !is_at_start {
+            let hir = parse_hir(expression.text)?;
+            return general(expression, &hir, Anchored::No).map(Self::Anywhere);
         }
-        let (prefix, rest) = match expression.split() {
-            split if split.is_anchored => (split.prefix, split.rest),
-            _ => (Box::default(), expression.text),
-        };
+        let rest = &**expression.rest.key();
         let compile = || {
             let hir = parse_hir(rest)?;
             match CapturingRest::without_cache(&hir) {
@@ -117,8 +119,11 @@ impl Searcher {
                 None => general(expression, &hir, Anchored::Yes).map(CapturingRest::General),
             }
         };
-        let rest = CAPTURING_RESTS.get_or_compile(rest, compile)?;
-        Ok(Self::AtStart { prefix, rest })
+        Ok(Self::AtStart {
+            prefix: expression.prefix.clone(),
+            rest: CAPTURING_RESTS.get_or_compile(rest, compile)?,
+            _parsed: expression.rest.clone(),
+        })
     }
 
     /// The number of groups, including the whole match.
@@ -141,7 +146,7 @@ impl Searcher {
         mut visit: impl FnMut(&Captures) -> Result<(), E>,
     ) -> Result<(), E> {
         match self {
-            Self::AtStart { prefix, rest } => {
+            Self::AtStart { prefix, rest, .. } => {
                 let found = after_prefix(value, prefix).and_then(|input| rest.captures(&input));
                 found.map_or(Ok(()), |mut found| {
                     // The match begins with the prefix.
@@ -272,6 +277,11 @@ mod tests {
             };
             assert!(&**rest.key() == REST && matches!(**rest, CapturingRest::OnePass(_)));
         }
+        // The compiled forms alone keep the parsed rest for the next rule.
+        let parsed = std::sync::Arc::clone(expressions[0].rest.key());
+        drop(expressions);
+        let next = Expression::parse(&texts[1]).unwrap();
+        assert!(std::sync::Arc::ptr_eq(next.rest.key(), &parsed));
         drop((matchers, searchers));
         assert!(!WHOLE_RESTS.contains(REST) && !CAPTURING_RESTS.contains(REST));
     }

@@ -5,6 +5,7 @@ use std::ops::Range;
 use proptest::prelude::*;
 use regex_automata::nfa::thompson::{self, NFA, WhichCaptures};
 
+use super::literals::Literals;
 use super::syntax::{anchored, build_regex, parse_hir, size_bound};
 use super::{Pattern, SearchPattern};
 
@@ -41,6 +42,9 @@ fn assert_like_plain_regex(text: &str, values: &[String]) {
         assert!(ours.to_string().contains(cause), "{ours}");
     }
     if let (Ok(pattern), Ok(whole)) = (pattern, whole) {
+        let literals = Literals::new(&parse_hir(text).unwrap());
+        assert_eq!(pattern.start(), &*literals.path_start(b""), "{text}");
+        assert_eq!(pattern.literals(), &*literals.substrings(b""), "{text}");
         for value in values {
             let expected = whole.is_match(value.as_bytes());
             assert_eq!(pattern.matches(value), expected, "{text} {value:?}");
@@ -66,13 +70,14 @@ fn assert_like_plain_regex(text: &str, values: &[String]) {
 
 #[test]
 fn the_limits_of_size_and_nesting_are_those_of_a_plain_regex() {
-    let forms: [fn(usize) -> String; 7] = [
+    let forms: [fn(usize) -> String; 8] = [
         |count| format!("a{{{count}}}"),
         |count| format!("^/prefix/[a-z]{{{count}}}"),
         |count| format!("(?:ab|cd|aef){{0,{count}}}"),
         |count| format!("(?:(a)|b*){{{count},}}"),
         |count| format!("(?u:.){{{count}}}"),
         |count| format!("{}{}", "(".repeat(count % 400), ")".repeat(count % 400)),
+        |count| format!("a{}{}", "(".repeat(count % 400), ")".repeat(count % 400)),
         |count| format!("a{}", "?".repeat(count % 400)),
     ];
     for form in forms {
@@ -91,6 +96,18 @@ fn the_limits_of_size_and_nesting_are_those_of_a_plain_regex() {
         for count in valid..refused + 3 {
             assert_like_plain_regex(&form(count), &["a".repeat(count.min(200))]);
         }
+    }
+}
+
+#[test]
+fn a_prefix_ends_before_whatever_has_a_meaning() {
+    let texts = r"/a|/b ^/a|b /a| ^|a ^*a ^{2}a \A+a ^^a /a\/+ /a\.b{2} /a{ /a} /a] /a) /a\ /a\<b
+        /a\> /a\-b /a-b&c~d#e /a\x62 /aé+ /a(?i)b /a(?x)* /a$ /a^";
+    let values = [
+        "", "a", "b", "/a", "/b", "/a//", "/a.bb", "/a-b", "/aB", "/a}",
+    ];
+    for text in texts.split_whitespace() {
+        assert_like_plain_regex(text, &values.map(str::to_owned));
     }
 }
 

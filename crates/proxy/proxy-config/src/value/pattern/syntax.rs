@@ -1,13 +1,16 @@
 //! Decides whether a text is a valid regular expression, mostly with the parser alone.
 
 use regex::bytes::{Regex, RegexBuilder};
+use regex_syntax::ast::Ast;
 use regex_syntax::ast::parse::Parser;
-use regex_syntax::ast::{AssertionKind, Ast};
 use regex_syntax::hir::translate::TranslatorBuilder;
-use regex_syntax::hir::{Class, Hir, HirKind};
+use regex_syntax::hir::{Class, Hir, HirKind, Look};
+use regex_syntax::is_escapeable_character;
 
+use super::literals::Literals;
 use super::unicode;
 use crate::value::ValueError;
+use crate::value::interner::{Interned, Interner};
 
 /// The longest regular expression.
 const PATTERN_BYTES_MAX: usize = 1024;
@@ -15,21 +18,37 @@ const PATTERN_BYTES_MAX: usize = 1024;
 const SHALLOW_BYTES_MAX: usize = 100;
 /// The memory limit of a compiled expression, and of its DFA cache.
 pub(crate) const PATTERN_SIZE_MAX: usize = 256 * 1024;
+/// The characters that start a repetition of the item before them.
+const REPETITIONS: [char; 4] = ['*', '+', '?', '{'];
+/// The bytes of a state in an NFA.
+const STATE: usize = 32;
+/// In the trie of an alternation, a byte of a literal takes two states.
+const LITERAL_BYTE: usize = 3 * STATE;
 
-/// An expression that is within the size limits.
+static RESTS: Interner<str, Rest> = Interner::new();
+
+/// An expression that is within the size limits, cut after the plain text at its start.
+///
+/// The prefix ends before any flag, so the rest means the same without it.
 pub(super) struct Expression<'a> {
     pub(super) text: &'a str,
-    pub(super) hir: Hir,
-    ast: Ast,
-}
-
-/// An expression that is cut after the plain text at its start.
-pub(super) struct Split<'a> {
     /// Whether `^` comes before the prefix.
     pub(super) is_anchored: bool,
     pub(super) prefix: Box<[u8]>,
     /// An expression of its own, with all the groups.
-    pub(super) rest: &'a str,
+    pub(super) rest: Interned<str, Rest>,
+}
+
+/// What the parser found in the text after a prefix. Whatever is compiled from that text holds it,
+/// so that the next expression with the same rest is not parsed.
+pub(super) struct Rest {
+    is_alternation: bool,
+    size_bound: usize,
+    /// Whether it can match only at the start of a value.
+    pub(super) is_anchored: bool,
+    /// The length of the shortest match.
+    pub(super) length_min: usize,
+    pub(super) literals: Literals,
 }
 
 impl<'a> Expression<'a> {
@@ -39,6 +58,80 @@ impl<'a> Expression<'a> {
                 "the regular expression is longer than {PATTERN_BYTES_MAX} bytes; shorten it"
             )));
         }
+        let expression = match Self::split(text) {
+            Some(expression) => expression,
+            None => Self {
+                text,
+                is_anchored: false,
+                prefix: Box::default(),
+                rest: Rest::of(text)?,
+            },
+        };
+        if !expression.is_small() {
+            build_regex(text).map_err(|error| match error {
+                regex::Error::CompiledTooBig(_) => ValueError::new(format!(
+                    "{text:?} needs more than {} KiB once it is compiled; use smaller repetitions",
+                    PATTERN_SIZE_MAX / 1024
+                )),
+                error => invalid(text, &error),
+            })?;
+        } else if (SHALLOW_BYTES_MAX..text.len()).contains(&expression.rest.key().len()) {
+            // The prefix can add a level of nesting.
+            parse_ast(text)?;
+        }
+        Ok(expression)
+    }
+
+    /// `None` if the rest is invalid, or has a branch that the prefix does not belong to.
+    fn split(text: &'a str) -> Option<Self> {
+        let after_anchor = text.strip_prefix('^').or_else(|| text.strip_prefix(r"\A"));
+        let after_anchor = after_anchor.filter(|it| !it.starts_with(REPETITIONS));
+        let (mut prefix, mut rest) = (Vec::new(), after_anchor.unwrap_or(text));
+        while let Some((byte, after)) = first_literal(rest) {
+            prefix.push(byte);
+            rest = after;
+        }
+        Some(Self {
+            text,
+            is_anchored: after_anchor.is_some(),
+            prefix: prefix.into(),
+            rest: Rest::of(rest)
+                .ok()
+                .filter(|it| !it.is_alternation || rest == text)?,
+        })
+    }
+
+    /// Whether it is so far below the size limit that no compilation is needed to see it.
+    fn is_small(&self) -> bool {
+        let prefix = self.prefix.len() * LITERAL_BYTE;
+        self.rest.size_bound.saturating_add(prefix) <= PATTERN_SIZE_MAX / 2
+    }
+
+    /// Checks that the form for whole values is valid too, because regex sets are built from it.
+    pub(super) fn check_anchored(&self) -> Result<(), ValueError> {
+        let is_valid = if self.is_small() {
+            // Only a comment, or the limit on nesting, can make the parser refuse it.
+            (self.text.len() <= SHALLOW_BYTES_MAX && !self.text.contains('#'))
+                || parse_ast(&anchored(self.text)).is_ok()
+        } else {
+            build_regex(&anchored(self.text)).is_ok()
+        };
+        is_valid.then_some(()).ok_or_else(|| {
+            ValueError::new(format!(
+                "{:?} cannot be anchored to match a whole value; remove a trailing comment, or \
+                 make it smaller",
+                self.text
+            ))
+        })
+    }
+}
+
+impl Rest {
+    fn of(text: &str) -> Result<Interned<str, Self>, ValueError> {
+        RESTS.get_or_compile(text, || Self::parse(text))
+    }
+
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let needs_unicode = || {
             ValueError::new(format!(
                 "{text:?} is not a regular expression: Unicode classes, case folding and word \
@@ -50,69 +143,30 @@ impl<'a> Expression<'a> {
             return Err(needs_unicode());
         }
         let hir = translate(text, &ast)?;
-        if hir.properties().look_set().contains_word_unicode() {
+        let properties = hir.properties();
+        if properties.look_set().contains_word_unicode() {
             return Err(needs_unicode());
         }
-        if !is_small(&hir) {
-            build_regex(text).map_err(|error| match error {
-                regex::Error::CompiledTooBig(_) => ValueError::new(format!(
-                    "{text:?} needs more than {} KiB once it is compiled; use smaller repetitions",
-                    PATTERN_SIZE_MAX / 1024
-                )),
-                error => invalid(text, &error),
-            })?;
-        }
-        Ok(Self { text, hir, ast })
-    }
-
-    /// Checks that the form for whole values is valid too, because regex sets are built from it.
-    pub(super) fn check_anchored(&self) -> Result<(), ValueError> {
-        let whole = anchored(self.text);
-        let is_valid = if is_small(&self.hir) {
-            // Only a comment, or the limit on nesting, can make the parser refuse it.
-            (self.text.len() <= SHALLOW_BYTES_MAX && !self.text.contains('#'))
-                || parse_ast(&whole).is_ok()
-        } else {
-            build_regex(&whole).is_ok()
-        };
-        is_valid.then_some(()).ok_or_else(|| {
-            ValueError::new(format!(
-                "{:?} cannot be anchored to match a whole value; remove a trailing comment, or \
-                 make it smaller",
-                self.text
-            ))
+        Ok(Self {
+            is_alternation: matches!(ast, Ast::Alternation(_)),
+            size_bound: size_bound(&hir),
+            is_anchored: properties.look_set_prefix().contains(Look::Start),
+            length_min: properties.minimum_len().unwrap_or(0),
+            literals: Literals::new(&hir),
         })
     }
+}
 
-    /// The prefix ends before any flag, so the rest means the same without it.
-    pub(super) fn split(&self) -> Split<'a> {
-        let items = match &self.ast {
-            Ast::Concat(all) => &all.asts[..],
-            only => std::slice::from_ref(only),
-        };
-        let (mut is_anchored, mut prefix, mut end) = (false, Vec::new(), 0);
-        for item in items {
-            match item {
-                Ast::Assertion(it)
-                    if end == 0
-                        && matches!(
-                            it.kind,
-                            AssertionKind::StartLine | AssertionKind::StartText
-                        ) =>
-                {
-                    is_anchored = true;
-                }
-                Ast::Literal(it) if it.c.is_ascii() => prefix.push(it.c as u8),
-                _ => break,
-            }
-            end = item.span().end.offset;
-        }
-        Split {
-            is_anchored,
-            prefix: prefix.into(),
-            rest: &self.text[end..],
-        }
-    }
+/// The ASCII character that `text` starts with, and the text after it. `None` if that character has
+/// a special meaning, or is repeated.
+fn first_literal(text: &str) -> Option<(u8, &str)> {
+    let (byte, length) = match *text.as_bytes() {
+        [b'\\', byte, ..] if is_escapeable_character(byte.into()) => (byte, 2),
+        [byte, ..] if byte.is_ascii() && !br"\.+*?()|[]{}^$".contains(&byte) => (byte, 1),
+        _ => return None,
+    };
+    let after = &text[length..];
+    (!after.starts_with(REPETITIONS)).then_some((byte, after))
 }
 
 /// The expression that matches only whole values.
@@ -155,19 +209,12 @@ pub(super) fn build_regex(text: &str) -> Result<Regex, regex::Error> {
         .build()
 }
 
-/// Whether the expression is so far below the size limit that no compilation is needed to see it.
-fn is_small(hir: &Hir) -> bool {
-    size_bound(hir) <= PATTERN_SIZE_MAX / 2
-}
-
 /// An upper bound for the bytes that `hir` adds to an NFA, in either direction.
 pub(super) fn size_bound(hir: &Hir) -> usize {
-    const STATE: usize = 32;
     const TRANSITION: usize = 8;
     let class = |ranges: usize| 2 * STATE + ranges * TRANSITION;
     match hir.kind() {
-        // In the trie of an alternation, a byte takes two states.
-        HirKind::Literal(it) => it.0.len() * 3 * STATE,
+        HirKind::Literal(it) => it.0.len() * LITERAL_BYTE,
         HirKind::Class(Class::Bytes(it)) => class(it.ranges().len()),
         HirKind::Class(Class::Unicode(it)) if it.is_ascii() => class(it.ranges().len()),
         HirKind::Class(Class::Unicode(_)) => usize::MAX,
