@@ -14,10 +14,11 @@ mod tests;
 mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::zip;
 
 use proxy_config::analysis::IndexedSet;
 use proxy_config::compiled::ResourceName;
-use proxy_config::resource::Spec;
+use proxy_config::resource::{RouteSpec, Spec};
 use proxy_config::{ConfigSet, Kind, Resource, ResourceId};
 use serde_json::Value;
 
@@ -65,7 +66,7 @@ pub fn changed(before: &ConfigSet, after: impl Into<IndexedSet>) -> Vec<ChangedF
     let (mut fields, mut referenced) = (Vec::new(), BTreeMap::new());
     for id in after.changed_since(before) {
         let versions = [before, after].map(|it| it.resource(&id));
-        let [old, new] = versions.map(|it| it.map_or(Value::Null, |it| document(it)));
+        let [old, new] = documents(versions.map(|it| it.map(|it| &**it)));
         for mut it in walk::differences(id.kind, &old, &new) {
             let differs = |key: &str| old["labels"][key] != new["labels"][key];
             if id.kind == Kind::Service
@@ -147,6 +148,28 @@ fn segment_labels(config: &ConfigSet) -> impl Iterator<Item = &str> {
         _ => None,
     });
     keys.flatten().map(String::as_str)
+}
+
+/// Both versions of a resource. The routes that they share at their start and at their end are left
+/// empty, because converting thousands of them would cost more than the rest of the comparison.
+fn documents(versions: [Option<&Resource>; 2]) -> [Value; 2] {
+    let specs = versions.map(|it| it.map(|it| &it.spec));
+    let [Some(Spec::VirtualHost(old)), Some(Spec::VirtualHost(new))] = specs else {
+        return versions.map(|it| it.map_or(Value::Null, document));
+    };
+    let is_same = |(old, new): &(&RouteSpec, &RouteSpec)| old == new;
+    let start = zip(&old.routes, &new.routes).take_while(is_same).count();
+    let [old, new] = [old, new].map(|it| it.routes[start..].iter().rev());
+    let end = zip(old, new).take_while(is_same).count();
+    versions.map(|version| {
+        let mut copy = version.cloned();
+        if let Some(Spec::VirtualHost(spec)) = copy.as_mut().map(|it| &mut it.spec) {
+            let last = spec.routes.len() - end;
+            spec.routes[..start].fill_with(RouteSpec::default);
+            spec.routes[last..].fill_with(RouteSpec::default);
+        }
+        copy.as_ref().map_or(Value::Null, document)
+    })
 }
 
 fn document(resource: &Resource) -> Value {

@@ -158,4 +158,23 @@ proptest! {
             [0, new.len() - is.len(), old.len() - was.len(), usize::from(was != is)]
         );
     }
+
+    #[test]
+    fn shared_routes_add_no_difference_and_hide_none(
+        old in route_numbers(),
+        new in route_numbers(),
+        start in 0..3_u8,
+        end in 0..3_u8,
+    ) {
+        let host = |middle: &[u8]| {
+            let all = (10..10 + start).chain(middle.iter().copied()).chain(20..20 + end);
+            let route = |it: u8| json!({"match": {"path": format!("/{it}")}, "to": format!("c{}", it % 3)});
+            let routes = Vec::from_iter(all.map(route));
+            let host = json!({"kind": "VirtualHost", "name": "a", "domains": ["a"], "routes": routes});
+            parse_documents("test", &host.to_string()).unwrap().remove(0)
+        };
+        let versions = [&host(&old), &host(&new)];
+        let compare = |[old, new]: [Value; 2]| walk::differences(Kind::VirtualHost, &old, &new);
+        prop_assert!(compare(documents(versions.map(Some))) == compare(versions.map(document)));
+    }
 }
