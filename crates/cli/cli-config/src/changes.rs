@@ -2,12 +2,14 @@
 
 use std::io::{self, Write};
 
+use bytes::Bytes;
 use cli_base::error::CommandError;
 use cli_base::output::TextWriter;
 use control_api::v1;
 use line_diff::changed_lines;
 use proxy_config::ResourceId;
-use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use crate::manifest;
@@ -56,9 +58,13 @@ pub(crate) struct Change {
     namespace: String,
     name: String,
     action: Action,
-    before: Option<Value>,
-    after: Option<Value>,
+    before: Option<Version>,
+    after: Option<Version>,
 }
+
+/// A resource as valid JSON. Most reports show only its name, so it is decoded on demand.
+#[derive(Debug)]
+struct Version(Bytes);
 
 /// The number of resources per action.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
@@ -71,10 +77,27 @@ pub(crate) struct Summary {
     not_compared: usize,
 }
 
+impl Version {
+    fn new(json: Bytes) -> Result<Self, CommandError> {
+        manifest::decode::<IgnoredAny>(&json).map(|_| Self(json))
+    }
+
+    /// The default if the resource does not have the fields of `T`.
+    fn decode<T: DeserializeOwned + Default>(&self) -> T {
+        manifest::decode(&self.0).unwrap_or_default()
+    }
+}
+
+impl Serialize for Version {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.decode::<Value>().serialize(serializer)
+    }
+}
+
 impl Change {
-    /// The resource before and after, as far as it exists.
-    pub(crate) fn versions(&self) -> impl Iterator<Item = &Value> + Clone {
-        self.before.iter().chain(&self.after)
+    /// The resource before and after, as far as it exists. `T` selects the fields.
+    pub(crate) fn versions<T: DeserializeOwned + Default>(&self) -> impl Iterator<Item = T> {
+        self.before.iter().chain(&self.after).map(Version::decode)
     }
 
     /// Compares two versions in canonical JSON; `None` means that the resource does not exist.
@@ -89,9 +112,10 @@ impl Change {
             (Some(before), Some(after)) if before == after => Action::Unchanged,
             (Some(_), Some(_)) => Action::Changed,
         };
+        let version = |json: &[u8]| Version::new(Bytes::copy_from_slice(json));
         Ok(Self {
-            before: before.map(manifest::parse).transpose()?,
-            after: after.map(manifest::parse).transpose()?,
+            before: before.map(version).transpose()?,
+            after: after.map(version).transpose()?,
             kind: resource.kind,
             namespace: resource.namespace,
             name: resource.name,
@@ -101,16 +125,12 @@ impl Change {
 
     /// Converts a change reported by the leader.
     fn from_proto(change: v1::Change) -> Result<Self, CommandError> {
-        let present = |bytes: &bytes::Bytes| {
-            (!bytes.is_empty())
-                .then(|| manifest::parse(bytes))
-                .transpose()
-        };
+        let present = |json: Bytes| (!json.is_empty()).then(|| Version::new(json)).transpose();
         let action = change.action().into();
         let resource = change.resource.unwrap_or_default();
         Ok(Self {
-            before: present(&change.before)?,
-            after: present(&change.after)?,
+            before: present(change.before)?,
+            after: present(change.after)?,
             kind: resource.kind,
             namespace: resource.namespace,
             name: resource.name,
@@ -152,11 +172,12 @@ impl Change {
     /// Writes that line, followed by a diff of the resource's YAML.
     pub(crate) fn write_diff(&self, out: &mut TextWriter<'_>) -> io::Result<()> {
         self.write_line(out)?;
-        let by_line = |mut value: Value| {
+        let by_line = |version: &Version| {
+            let mut value: Value = version.decode();
             proxy_config::settings::split_escaped_lines(&mut value);
             manifest::yaml(&value)
         };
-        let yaml = |value: &Option<Value>| value.clone().map(by_line).unwrap_or_default();
+        let yaml = |version: &Option<Version>| version.as_ref().map(by_line).unwrap_or_default();
         for line in changed_lines(&yaml(&self.before), &yaml(&self.after)) {
             out.diff_line("    ", &line)?;
         }
@@ -272,7 +293,7 @@ mod tests {
             resource: Some(resource("team")),
             action: v1::Action::Deleted.into(),
             before: OLD.into(),
-            after: bytes::Bytes::new(),
+            after: Bytes::new(),
         };
         let change = Change::from_proto(proto).unwrap();
         assert!(

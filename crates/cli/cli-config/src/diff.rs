@@ -86,7 +86,7 @@ impl Diff {
         for (resource, change) in loaded.resources.iter().zip(&mut changes) {
             if let Spec::Secret(spec) = &resource.spec
                 && spec.values.values().any(|it| it.plain().is_some())
-                && change.versions().count() == 2
+                && change.versions::<()>().count() == 2
                 && let Some(compared) = self.compare_on_server(session, resource).await?
             {
                 *change = compared;

@@ -146,10 +146,10 @@ async fn services(
     session: &Session,
     changes: &[Change],
 ) -> Result<BTreeMap<String, Scope>, CommandError> {
-    let resources = changes.iter().flat_map(Change::versions);
-    let settings = resources.clone().filter(|it| it["kind"] == "Settings");
+    let resources = Vec::from_iter(changes.iter().flat_map(Change::versions::<Value>));
+    let settings = resources.iter().filter(|it| it["kind"] == "Settings");
     let mut configured = Vec::from_iter(settings.filter_map(|it| qualified(it, "service")));
-    let secrets = BTreeSet::from_iter(resources.filter_map(secret_with_values));
+    let secrets = BTreeSet::from_iter(resources.iter().filter_map(secret_with_values));
     for namespace in BTreeSet::from_iter(secrets.iter().map(|it| &it.name.namespace)) {
         let prefix = format!("{CONFIG_PREFIX}{namespace}/Settings/");
         let request = RangeRequest {
@@ -177,10 +177,12 @@ async fn services(
 }
 
 fn service_with_new_probe(change: &Change) -> Option<String> {
-    let mut versions = change.versions().filter(|it| it["kind"] == "Service");
+    let mut versions = change
+        .versions::<Value>()
+        .filter(|it| it["kind"] == "Service");
     let (before, after) = (versions.next()?, versions.next()?);
     let differs = PROBE_FIELDS.iter().any(|it| before[*it] != after[*it]);
-    qualified(after, "name").filter(|_| differs)
+    qualified(&after, "name").filter(|_| differs)
 }
 
 fn secret_with_values(resource: &Value) -> Option<ResourceId> {

@@ -3,10 +3,16 @@
 use cli_base::error::CommandError;
 use cli_base::output::yaml::to_yaml;
 use proxy_config::DEFAULT_NAMESPACE;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 /// Parses a stored resource.
 pub(crate) fn parse(json: &[u8]) -> Result<Value, CommandError> {
+    decode(json)
+}
+
+/// Parses the fields of a stored resource that `T` has.
+pub(crate) fn decode<T: DeserializeOwned>(json: &[u8]) -> Result<T, CommandError> {
     serde_json::from_slice(json).map_err(|error| {
         CommandError::failed(format!("a stored resource is not valid JSON: {error}"))
     })

@@ -15,7 +15,8 @@ use cli_observe::status::state_label;
 use control_api::v1;
 use model::reason::{ConfigReason, is_store_failure};
 use proxy_config::DEFAULT_NAMESPACE;
-use serde::Serialize;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 
 use crate::changes::Change;
 use crate::instances::InstanceWait;
@@ -183,8 +184,16 @@ pub(crate) async fn root_warnings(
 }
 
 fn has_files(change: &Change) -> bool {
-    let routes = change.versions().filter_map(|it| it["routes"].as_array());
-    routes.flatten().any(|it| it.get("files").is_some())
+    #[derive(Default, Deserialize)]
+    struct Host {
+        routes: Vec<Route>,
+    }
+    #[derive(Deserialize)]
+    struct Route {
+        files: Option<IgnoredAny>,
+    }
+    let mut routes = change.versions::<Host>().flat_map(|it| it.routes);
+    routes.any(|it| it.files.is_some())
 }
 
 fn unusable_roots(status: &v1::StatusResponse, config_revision: u64) -> Vec<DiagnosticLine> {
