@@ -30,3 +30,43 @@ fn a_secret_is_created_from_files_served_and_renewed() {
                     tls: {certificates: [site], client_certificate: {trusted_ca: clients}}}";
     mesh.try_apply(listener, &["--wait"]).ok();
 }
+
+#[test]
+fn a_variable_of_settings_is_removed_only_if_that_is_accepted() {
+    let mesh = Mesh::start(1);
+    let create = |name: &str, text: &str, flags: &[&str]| {
+        let command = ["secret", "create", name, "--from-env-file", "-"];
+        mesh.skein_with_input(&[&command[..], flags].concat(), text.as_bytes())
+    };
+    let stored = || {
+        mesh.skein(&["get", "/skein/config/default/Secret/app"])
+            .ok()
+            .stdout
+    };
+    create("app", "A=1\nB=1\nC=1\nOWN=1\nMOVED=1", &[]).ok();
+    create("later", "MOVED=1", &[]).ok();
+    create("unused", "A=1\nB=1", &[]).ok();
+    mesh.apply(
+        "[{kind: Service, name: app}, {kind: Settings, name: app, env: {OWN: x}, \
+         env_from: [{secret: app}, {secret: later}]}]",
+    );
+
+    let before = stored();
+    let stderr = create("app", "A=2", &[]).exits(3).stderr;
+    let remedies = ["--merge", "--accept variable-B --accept variable-C"];
+    assert!(remedies.iter().all(|it| stderr.contains(it)), "{stderr}");
+    create("app", "A=2", &["--accept", "variable-B"]).exits(3);
+    assert_eq!(stored(), before);
+
+    // None of these takes a variable from an instance.
+    create("app", "A=2", &["--merge"]).ok();
+    create("app", "A=3\nB=3\nC=3\nOWN=3\nMOVED=3", &[]).ok();
+    create("app", "A=4\nB=4\nC=4", &[]).ok();
+    create("unused", "A=2", &[]).ok();
+
+    let accepted = create("app", "A=4\nC=4", &["--accept", "variable-B"]).ok();
+    let stdout = accepted.stdout;
+    assert!(stdout.contains("this removes B;"), "{stdout}");
+    assert!(!stdout.contains("matches no row"), "{stdout}");
+    create("app", "A=4", &["--accept-impact"]).ok();
+}

@@ -80,6 +80,14 @@ impl ChangeFlags {
         }
     }
 
+    /// Whether the user accepts a loss that the command has found itself. Removes its id, which the
+    /// server would not know.
+    pub(crate) fn take_acceptance(&mut self, id: &str) -> bool {
+        let count = self.acceptance.accept.len();
+        self.acceptance.accept.retain(|it| it != id);
+        self.acceptance.accept.len() < count || self.acceptance.accept_impact
+    }
+
     /// A request with these options and no resources.
     pub(crate) fn request(&self) -> change::ApplyRequest {
         let staging = match (self.rollout, self.all_now) {

@@ -1,6 +1,6 @@
 //! `skein secret create`: writes a Secret from files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -11,17 +11,21 @@ use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::{Output, age};
 use control_api::{change, v1};
+use model::CONFIG_PREFIX;
 use proxy_config::resource::{Metadata, SecretSpec, Spec};
 use proxy_config::secret::{
     KEY_REMEDY, SECRET_BYTES_MAX, SecretValue, is_valid_key, parse_env_file,
 };
 use proxy_config::{
-    DEFAULT_NAMESPACE, Name, RESOURCE_BYTES_MAX, Resource, ValueError, parse_value,
+    DEFAULT_NAMESPACE, Kind, Name, RESOURCE_BYTES_MAX, Resource, ResourceId, ValueError,
+    parse_value,
 };
 use proxy_secrets::secret_warning;
 use proxy_syntax::decode_text;
 use store_api::etcdserverpb::RangeRequest;
+use store_client::prefix_end;
 
+use crate::report::acceptance;
 use crate::submit::{self, ChangeFlags};
 
 /// Create or replace a Secret from files
@@ -38,7 +42,8 @@ A listener serves the certificate with `tls: { certificates: [shop] }`. Run the 
 a renewal. If the key does not match the certificate, nothing changes and the exit code is 3.
 
 Settings and request headers use a value with `{ secret: db, key: password }`. The command replaces
-all values of the Secret, unless --merge is given.")]
+all values of the Secret, unless --merge is given. If that would remove a variable that Settings
+take with `env_from`, nothing changes until you pass the id in the error to --accept.")]
 pub struct Create {
     /// Secret name
     name: Name,
@@ -71,7 +76,7 @@ pub struct Create {
 }
 
 impl MeshCommand for Create {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+    async fn run(mut self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let namespace = session.namespace().unwrap_or(DEFAULT_NAMESPACE).parse();
         let namespace =
             namespace.map_err(|error| CommandError::usage(format!("--namespace: {error}")))?;
@@ -111,6 +116,7 @@ impl MeshCommand for Create {
                 }
             }
         }
+        check_removal(session, &secret, &removed, &mut self.change).await?;
         let request = change::ApplyRequest {
             documents: vec![v1::Document {
                 source: String::new(),
@@ -147,6 +153,81 @@ async fn stored(session: &Session, key: &str) -> Result<(Option<Resource>, i64),
     let stored = response.kvs.first();
     let secret = stored.and_then(|kv| parse_value(key, &kv.value).ok());
     Ok((secret, stored.map_or(0, |kv| kv.mod_revision)))
+}
+
+/// Refuses to take variables from Settings, unless the user accepts that. Validation protects only
+/// the values that a resource names.
+async fn check_removal(
+    session: &Session,
+    secret: &Resource,
+    removed: &[String],
+    flags: &mut ChangeFlags,
+) -> Result<(), CommandError> {
+    let id = |key: &str| format!("variable-{key}");
+    let mut keys = removed.to_vec();
+    keys.retain(|key| !flags.take_acceptance(&id(key)));
+    if !keys.is_empty() {
+        match variables(session, secret, &keys).await {
+            Ok(variables) => keys.retain(|key| variables.contains(key)),
+            // Settings that the user may not read could take any of them.
+            Err(error) if error.is_denied => {}
+            Err(error) => return Err(error),
+        }
+    }
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let ids = Vec::from_iter(keys.iter().map(|key| id(key)));
+    let message = format!(
+        "the change would remove {} from {}, and so from the instances that take it with \
+         `env_from`; nothing was changed; add --merge to keep the other values, or if the removal \
+         is intended, add {}",
+        keys.join(", "),
+        secret.id(),
+        acceptance::flags(&ids),
+    );
+    Err(CommandError::new(ErrorKind::Refused, message))
+}
+
+/// Those `keys` of `secret` that Settings take with `env_from`, and do not replace.
+async fn variables(
+    session: &Session,
+    secret: &Resource,
+    keys: &[String],
+) -> Result<BTreeSet<String>, CommandError> {
+    let namespace = secret.name().namespace;
+    let prefix = format!("{CONFIG_PREFIX}{namespace}/Settings/");
+    let request = RangeRequest {
+        range_end: prefix_end(prefix.as_bytes()),
+        key: prefix.into(),
+        ..RangeRequest::default()
+    };
+    let mut variables = BTreeSet::new();
+    for entry in session.store().range(request).await?.kvs {
+        let parsed = parse_value(&String::from_utf8_lossy(&entry.key), &entry.value).ok();
+        let Some(Spec::Settings(settings)) = parsed.map(|it| it.spec) else {
+            // Settings of a later release may use any Secret.
+            return Ok(keys.iter().cloned().collect());
+        };
+        let (sources, name) = (&settings.env_from, &secret.metadata.name);
+        let Some(index) = sources.iter().rposition(|it| it.secret == *name) else {
+            continue;
+        };
+        let mut taken = keys.to_vec();
+        taken.retain(|key| !settings.env.contains_key(key));
+        for later in &sources[index + 1..] {
+            let id = ResourceId {
+                kind: Kind::Secret,
+                name: later.secret.within(&namespace),
+            };
+            let (resource, _) = stored(session, &id.key()).await?;
+            if let Some(Spec::Secret(other)) = resource.map(|it| it.spec) {
+                taken.retain(|key| !other.values.contains_key(key));
+            }
+        }
+        variables.extend(taken);
+    }
+    Ok(variables)
 }
 
 /// Reads the arguments of `--from-file`. Errors name the key but not the file, because a user may
