@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::Child;
+use std::process::{Child, Stdio};
 
 use crate::harness::{SecureMesh, real_timeouts, until};
 
@@ -244,4 +244,38 @@ fn a_node_that_joined_later_does_not_fall_back_to_the_version_that_a_rollback_un
     until("the worker has fallen back", || {
         read("").unwrap().ends_with("typo\nfixed\n")
     });
+}
+
+#[test]
+fn a_rotation_outlasts_a_failed_change() {
+    let mesh = SecureMesh::for_services(1);
+    let secret = |value: &str| format!("{{kind: Secret, name: s, values: {{a: {value}}}}}");
+    // However slowly the command fails, it must not count as healthy before.
+    let settings = |mode: &str, time: &str| {
+        format!(
+            "[{{kind: Service, name: jobs}}, {{kind: Settings, name: jobs, min_healthy_time: {time}, \
+             env: {{MODE: {mode}, KEY: {{secret: s, key: a}}}}}}]"
+        )
+    };
+    mesh.apply(&secret("old"));
+    mesh.apply(&settings("good", "100ms"));
+    let script = r#"echo "$MODE $KEY" >> "$0"; [ $MODE != bad ] && exec sleep 999"#;
+    let journal = mesh.dir.path().join("starts");
+    let mut run = mesh.nodes[0].run(&["jobs", "--follow-settings", "--", "sh", "-c", script]);
+    run.env("SKEIN_PARENT_PID", std::process::id().to_string());
+    let run = run.arg(&journal).stderr(Stdio::null()).spawn().unwrap();
+    let worker = Worker { run, journal };
+    worker.wrote(&["good old"]);
+    wait_listed(&mesh, r#""state":"current""#);
+
+    let failed = mesh.try_apply(&settings("bad", "1m"), &["--wait"]);
+    let stderr = failed.exits(1).stderr;
+    assert!(stderr.contains("`skein config rollback`"), "{stderr}");
+    worker.wrote(&["good old", "bad old", "good old"]);
+
+    let stderr = mesh.try_apply(&secret("new"), &["--wait"]).exits(1).stderr;
+    assert!(stderr.contains("config rollback VERSION"), "{stderr}");
+    worker.wrote(&["good old", "bad old", "good old", "bad new", "good new"]);
+    let mut one_off = mesh.nodes[0].run(&["jobs", "--", "printenv", "MODE", "KEY"]);
+    assert_eq!(one_off.output().unwrap().stdout, b"good\nnew\n");
 }

@@ -103,7 +103,7 @@ impl InstanceWait<'_> {
                 Verdict::Incomplete(cause) => break cause,
                 Verdict::Absent(cause) if present_at.elapsed() < ABSENCE_MAX => cause,
                 Verdict::Absent(cause) | Verdict::Failed(cause) => {
-                    break format!("{cause}; {}", self.remedy(service));
+                    break format!("{cause}; {}", self.remedy(service, progress.scope));
                 }
                 Verdict::Waiting(cause) => {
                     present_at = Instant::now();
@@ -122,11 +122,18 @@ impl InstanceWait<'_> {
         )))
     }
 
-    /// A second rollback would commit the withdrawn version again.
-    fn remedy(&self, service: &str) -> String {
-        match self.is_rollback {
-            true => format!("check the instance's log, and `skein services {service}`"),
-            false => "fix the change, or undo it with `skein config rollback`".to_owned(),
+    /// A second rollback would commit the withdrawn version again. After a rotation, the cause may be
+    /// an earlier change, and a rollback past that one keeps the Secret's values.
+    fn remedy(&self, service: &str, scope: Scope) -> String {
+        if self.is_rollback {
+            format!("check the instance's log, and `skein services {service}`")
+        } else if scope.secret {
+            "instances may still have earlier values of the Secret; fix the Secret or the \
+             Settings, or find the last version that worked in `skein config history`, and \
+             restore it with `skein config rollback VERSION`"
+                .to_owned()
+        } else {
+            "fix the change, or undo it with `skein config rollback`".to_owned()
         }
     }
 
@@ -148,7 +155,10 @@ async fn services(
 ) -> Result<BTreeMap<String, Scope>, CommandError> {
     let resources = Vec::from_iter(changes.iter().flat_map(Change::versions::<Value>));
     let settings = resources.iter().filter(|it| it["kind"] == "Settings");
-    let mut configured = Vec::from_iter(settings.filter_map(|it| qualified(it, "service")));
+    let mut services = BTreeMap::<String, Scope>::new();
+    for service in settings.filter_map(|it| qualified(it, "service")) {
+        services.entry(service).or_default().settings = true;
+    }
     let secrets = BTreeSet::from_iter(resources.iter().filter_map(secret_with_values));
     for namespace in BTreeSet::from_iter(secrets.iter().map(|it| &it.name.namespace)) {
         let prefix = format!("{CONFIG_PREFIX}{namespace}/Settings/");
@@ -162,13 +172,12 @@ async fn services(
             // Settings of a later release may use any Secret.
             if parsed.is_none_or(|it| secrets.iter().any(|secret| it.refers_to(secret))) {
                 let settings: Value = serde_json::from_slice(&stored.value).unwrap_or_default();
-                configured.extend(qualified(&settings, "service"));
+                if let Some(service) = qualified(&settings, "service") {
+                    let scope = services.entry(service).or_default();
+                    (scope.settings, scope.secret) = (true, true);
+                }
             }
         }
-    }
-    let mut services = BTreeMap::<String, Scope>::new();
-    for service in configured {
-        services.entry(service).or_default().settings = true;
     }
     for service in changes.iter().filter_map(service_with_new_probe) {
         services.entry(service).or_default().probe = true;

@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::history::{Evidence, History, Proof};
 pub use self::settings::{
-    OnChange, RestartOrder, SettingBytes, Settings, SettingsPhase, SettingsState, Verdict,
+    OnChange, RestartOrder, SecretSources, SettingBytes, Settings, SettingsPhase, SettingsState,
+    Verdict,
 };
 
 /// The most descriptors that one message carries.

@@ -133,6 +133,9 @@ impl Group {
             is_latest(&state) && state.is_blamed != was_blamed,
         );
         self.history.was_awaited |= is_latest(&state) && state.running != state.offered;
+        if is_blamed && is_latest(&state) {
+            self.history.needs_old_secrets = state.needs_old_secrets;
+        }
         let has_failed = member.set_state(state, now);
         if is_news {
             self.history.failure = member.failure().filter(|_| is_blamed).map(str::to_owned);
@@ -151,10 +154,12 @@ impl Group {
             }
         }
         self.history.limit(HISTORY_BYTES_MAX, |it| {
-            it.env
-                .iter()
-                .chain(&it.files)
+            let values = it.env.iter().chain(&it.files);
+            let sources = it.secret_sources.env.keys();
+            let sources = sources.chain(it.secret_sources.files.keys());
+            values
                 .map(|(name, value)| name.len() + value.0.len())
+                .chain(sources.map(String::len))
                 .sum()
         });
         // While another command works with the version, new ones try it too.
@@ -400,6 +405,26 @@ mod tests {
         group.set(2, "b", SettingsPhase::Trying);
         group.audience = Audience::Canary;
         assert_eq!(group.offers(), "ab");
+    }
+
+    #[test]
+    fn new_commands_learn_that_the_fall_back_needs_its_old_secrets() {
+        let mut group = Group::default();
+        group.change("a", Audience::All);
+        group.member(1);
+        group.member(2);
+        group.distribute();
+        let state = SettingsState {
+            offered: Some("a".into()),
+            is_blamed: true,
+            needs_old_secrets: true,
+            ..SettingsState::default()
+        };
+        group.report(1, state, Instant::now());
+        assert!(group.member(2).offer.borrow().history.needs_old_secrets);
+        group.change("b", Audience::All);
+        group.distribute();
+        assert!(!group.member(2).offer.borrow().history.needs_old_secrets);
     }
 
     #[test]

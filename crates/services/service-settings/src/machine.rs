@@ -92,6 +92,7 @@ impl Machine {
         if is_unseen && offer.refusal.is_none() && is_final(&offer, &history) {
             settle(&offer, &mut history);
         }
+        keep_rotation(&offer, &mut history);
         let earlier = history.before(version).cloned();
         history.failure.take_if(|_| earlier.is_none());
         let failure = offer.refusal.clone().or_else(|| history.failure.clone());
@@ -203,6 +204,7 @@ impl Machine {
             phase,
             proof: self.proof.clone(),
             is_blamed: self.history.failure.is_some(),
+            needs_old_secrets: self.history.needs_old_secrets,
             is_down: !self.subject.is_instance && (self.is_stopping() || !self.is_healthy()),
             is_restarting,
             was_killed: self.was_killed,
@@ -228,6 +230,7 @@ impl Machine {
             self.history.note_rollback(offer.version());
         }
         self.history.want(offer.version());
+        keep_rotation(&offer, &mut self.history);
         self.failure.clone_from(&offer.refusal);
         self.offer = offer;
         self.is_pending = self.failure.is_none();
@@ -432,6 +435,20 @@ fn is_final(offer: &Offer, history: &History<Offer>) -> bool {
     let before = |it: &Offer| history.before(it.version());
     let mut fall_backs = std::iter::successors(before(offer), |it| before(it));
     offer.rules.is_final || fall_backs.any(|it| offer.retires(it))
+}
+
+/// A fall-back past the last change keeps the current values of Secrets, as a rollback does. The
+/// earlier values remain as the next fall-back, because the current ones may be what has failed.
+fn keep_rotation(offer: &Offer, history: &mut History<Offer>) {
+    let rotated = history
+        .before(offer.version())
+        .filter(|it| !history.needs_old_secrets && history.has_changed_twice_since(it.version()))
+        .and_then(|it| it.rotated_to(offer));
+    if let Some(rotated) = rotated
+        && let Some(version) = rotated.version.clone()
+    {
+        history.insert_fall_back(version, rotated);
+    }
 }
 
 /// Ends all fall-backs from `offer`.

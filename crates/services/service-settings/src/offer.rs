@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
-use service_local::protocol::SettingBytes;
+use service_local::protocol::{SecretSources, SettingBytes};
 use sha2::{Digest, Sha256};
 
 /// Variables or files, by name.
@@ -20,6 +20,9 @@ pub struct Offer {
     pub files: Values,
     /// The digests of its Secret values, if they are known.
     pub secrets: Option<Rc<BTreeSet<SettingBytes>>>,
+    pub secret_sources: Rc<SecretSources>,
+    /// The node has not sent it: it is an earlier version with the Secret values of a later one.
+    pub is_rotated: bool,
     pub rules: Rules,
     pub is_rollback: bool,
     /// Why this machine does not let the command have it.
@@ -29,7 +32,7 @@ pub struct Offer {
 }
 
 /// How a version is taken and judged.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rules {
     pub restarts: bool,
     pub signal: Option<Signal>,
@@ -87,6 +90,50 @@ impl Offer {
             (None, new) => earlier.version.is_some() && new.is_some(),
         }
     }
+
+    /// This version with the Secret values of `later`, in the variables and files that both define
+    /// alike. `None` if the result is the same as either of them.
+    pub(crate) fn rotated_to(&self, later: &Self) -> Option<Self> {
+        let (old, new) = (&self.secret_sources, &later.secret_sources);
+        let env = rotate(&self.env, &old.env, &later.env, &new.env);
+        let files = rotate(&self.files, &old.files, &later.files, &new.files);
+        let equals = |it: &Self| it.env == env && it.files == files && it.rules == self.rules;
+        if equals(self) || equals(later) {
+            return None;
+        }
+        let base = self.version()?.split('+').next()?;
+        Some(Self {
+            version: Some(format!("{base}+{}", later.version()?)),
+            env,
+            files,
+            // It may have kept some of its own values.
+            secrets: None,
+            is_rotated: true,
+            // Once it has worked, nothing returns to the replaced values.
+            rules: Rules {
+                is_final: true,
+                ..self.rules
+            },
+            ..self.clone()
+        })
+    }
+}
+
+fn rotate(
+    old: &Values,
+    old_sources: &BTreeMap<String, u64>,
+    new: &Values,
+    new_sources: &BTreeMap<String, u64>,
+) -> Values {
+    let mut values = Rc::clone(old);
+    for (name, source) in old_sources {
+        if new_sources.get(name) == Some(source)
+            && let Some(value) = new.get(name)
+        {
+            Rc::make_mut(&mut values).insert(name.clone(), value.clone());
+        }
+    }
+    values
 }
 
 impl Default for Rules {

@@ -13,6 +13,8 @@ const NAMED_MAX: usize = 5;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Scope {
     pub(super) settings: bool,
+    /// The change has a Secret that the Settings use.
+    pub(super) secret: bool,
     pub(super) probe: bool,
 }
 
@@ -31,7 +33,7 @@ pub(super) enum Verdict {
 /// What the views so far have shown.
 #[derive(Default)]
 pub(super) struct Progress {
-    scope: Scope,
+    pub(super) scope: Scope,
     /// The instances that were trying the version when they were last seen.
     trying: BTreeSet<String>,
     pub(super) warnings: BTreeSet<String>,
@@ -179,6 +181,7 @@ mod tests {
 
     const SCOPE: Scope = Scope {
         settings: true,
+        secret: false,
         probe: false,
     };
 

@@ -94,15 +94,11 @@ impl Follower {
         if !machine.is_refused()
             && let Err(reason) = target.prepare(&machine.loaded().files)
         {
-            let earlier = history.before(offer.version.as_deref());
-            let falls_back = earlier.is_some_and(|it| target.prepare(&it.files).is_ok());
-            let history = if falls_back {
-                history
-            } else {
-                History::default()
-            };
             offer.refusal = Some(reason);
-            machine = Machine::new(target.subject, offer, history, taken, now);
+            machine = Machine::new(target.subject, offer.clone(), history, taken.clone(), now);
+            if machine.is_refused() || target.prepare(&machine.loaded().files).is_err() {
+                machine = Machine::new(target.subject, offer, History::default(), taken, now);
+            }
         }
         Self {
             target,
@@ -259,6 +255,8 @@ impl Target {
             },
             files: settings.files.clone().into(),
             secrets: settings.secrets.clone().map(Rc::new),
+            secret_sources: Rc::new(settings.secret_sources.clone()),
+            is_rotated: false,
             is_rollback: settings.is_rollback,
             rules: Rules {
                 restarts: *on_change == OnChange::Restart,

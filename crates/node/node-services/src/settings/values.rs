@@ -6,7 +6,7 @@ use node_trust::secrets::data_keys::DataKeys;
 use proxy_config::ValueError;
 use proxy_config::secret::{SecretValueSource, trim_value};
 use proxy_config::settings::{self as config, SettingValue, TemplatePart};
-use service_local::protocol::{OnChange, SettingBytes, Settings};
+use service_local::protocol::{OnChange, SecretSources, SettingBytes, Settings};
 use sha2::{Digest, Sha256};
 
 /// Decrypts the values of `source`.
@@ -36,9 +36,40 @@ pub(super) fn open(source: &config::Settings, keys: &DataKeys) -> Result<Setting
         start_timeout: source.start_timeout,
         min_healthy_time: source.min_healthy_time,
         secrets: Some(secrets),
+        secret_sources: SecretSources {
+            env: definitions(&source.env),
+            files: definitions(&source.files),
+        },
         is_final: !source.falls_back,
         is_rollback: false,
     })
+}
+
+fn definitions(values: &BTreeMap<String, SettingValue>) -> BTreeMap<String, u64> {
+    let digests = values
+        .iter()
+        .filter_map(|(name, value)| Some((name.clone(), definition(value)?)));
+    digests.collect()
+}
+
+/// A digest of all that makes up `value` except the values of Secrets; `None` for plain text.
+fn definition(value: &SettingValue) -> Option<u64> {
+    let reference = |it: &SecretValueSource| format!("\0{}/{}\0", it.name, it.key);
+    let text: String = match value {
+        SettingValue::Text(_) => return None,
+        SettingValue::Secret(secret) => reference(secret),
+        SettingValue::Template(parts) => {
+            let texts = parts.iter().map(|part| match part {
+                TemplatePart::Text(text) => text.to_string(),
+                TemplatePart::Secret(secret, encoding) => {
+                    format!("{}{encoding:?}\0", reference(secret))
+                }
+            });
+            texts.collect()
+        }
+    };
+    let digest: [u8; 32] = Sha256::digest(text).into();
+    digest.first_chunk::<8>().copied().map(u64::from_be_bytes)
 }
 
 fn content(

@@ -49,6 +49,9 @@ pub struct History<T> {
     /// change cannot have finished without this machine.
     #[serde(default)]
     pub was_awaited: bool,
+    /// The version to fall back to has failed with the Secret values of the wanted one.
+    #[serde(default)]
+    pub needs_old_secrets: bool,
 }
 
 impl<T> History<T> {
@@ -57,7 +60,7 @@ impl<T> History<T> {
         if self.seen.last().is_some_and(|it| it.as_deref() == version) {
             return;
         }
-        (self.is_stopped, self.was_awaited) = (false, false);
+        (self.is_stopped, self.was_awaited, self.needs_old_secrets) = (false, false, false);
         if self.failure.take().is_some() {
             self.worked
                 .retain(|it| Some(&it.0.version) != self.seen.last());
@@ -75,6 +78,29 @@ impl<T> History<T> {
             }
         }
         self.worked.retain(|it| self.seen.contains(&it.0.version));
+        self.limit_seen();
+    }
+
+    /// Whether a fall-back from the wanted version to `earlier` undoes more than the last change.
+    pub fn has_changed_twice_since(&self, earlier: Option<&str>) -> bool {
+        self.position(earlier)
+            .is_some_and(|it| it + 2 < self.seen.len())
+    }
+
+    /// Makes a version that the config never had the first fall-back from the wanted one. It gets
+    /// the weakest evidence.
+    pub fn insert_fall_back(&mut self, version: String, content: T) {
+        let version = Some(version);
+        if self.is_withdrawn(version.as_deref()) {
+            let index = self.seen.len().saturating_sub(1);
+            self.seen.insert(index, version.clone());
+        }
+        let evidence = Evidence::Reloaded;
+        self.record(Proof { version, evidence }, content);
+        self.limit_seen();
+    }
+
+    fn limit_seen(&mut self) {
         let unused = self
             .seen
             .iter()
@@ -164,6 +190,7 @@ impl<T> History<T> {
             failure: self.failure.clone(),
             is_stopped: self.is_stopped,
             was_awaited: self.was_awaited,
+            needs_old_secrets: self.needs_old_secrets,
         }
     }
 

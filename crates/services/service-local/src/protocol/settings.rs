@@ -30,12 +30,25 @@ pub struct Settings {
     /// A digest of each Secret value in it. Release 0.4 neither sent nor saved them.
     #[serde(default)]
     pub secrets: Option<BTreeSet<SettingBytes>>,
+    /// Which variables and files have Secret values. Release 0.6 neither sent nor saved that.
+    #[serde(default)]
+    pub secret_sources: SecretSources,
     /// A command that has been healthy with it never falls back.
     #[serde(default)]
     pub is_final: bool,
     /// A rollback has restored it.
     #[serde(default)]
     pub is_rollback: bool,
+}
+
+/// A digest of the definition of each variable and file that uses a Secret. If two versions have the
+/// same digest but different bytes, then only the Secret has changed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretSources {
+    /// The variables, by name.
+    pub env: BTreeMap<String, u64>,
+    /// The files, by relative path.
+    pub files: BTreeMap<String, u64>,
 }
 
 /// A value, which may be secret. It travels in base64.
@@ -90,6 +103,8 @@ pub struct SettingsState {
     pub proof: Option<Proof>,
     /// It uses an earlier version because `offered` has failed, and so should later commands.
     pub is_blamed: bool,
+    /// That version has failed with the current values of its Secrets, so it has the earlier ones.
+    pub needs_old_secrets: bool,
     /// It has no port, and does not run or fails its probe command.
     pub is_down: bool,
     /// It is being stopped, or was started again and is still on trial.

@@ -121,7 +121,11 @@ impl Machine {
             }
         }
         let has_offer = self.has_offer();
-        let mut remedy = Remedy::Report;
+        let mut remedy = if self.is_trying_rotation() {
+            Remedy::Restart
+        } else {
+            Remedy::Report
+        };
         if let Some(probation) = &mut self.probation {
             probation.until = now + BLAME_PERIOD;
             probation.has_tried_offer |= has_offer;
@@ -139,6 +143,12 @@ impl Machine {
             self.health = first_health(self.subject, now);
         }
         self.release
+    }
+
+    /// Whether it has loaded a fall-back that has yet to work with the current Secret values.
+    fn is_trying_rotation(&self) -> bool {
+        let source = &self.loaded.source;
+        source.is_rotated && self.history.before(source.version()).is_some()
     }
 
     fn has_offer_worked(&self) -> bool {
@@ -241,6 +251,8 @@ impl Machine {
         // Without earlier Settings, a deploy can still undo its release.
         if !is_deployment || (!probation.keeps_version && earlier.is_some()) {
             offer = earlier?;
+            self.history.needs_old_secrets |= self.loaded.source.is_rotated;
+            self.history.needs_old_secrets &= !offer.is_rotated;
             // A newer offer is not to blame for what the command has loaded.
             if self.has_offer() {
                 self.history.failure = Some(reason.to_owned());
@@ -355,6 +367,9 @@ impl Machine {
                 is_from_start: false,
                 ..Loaded::of(&next.offer)
             };
+            if self.is_trying_rotation() {
+                self.stage = Stage::Trial(Trial { since: now, remedy });
+            }
             return Some(Action::Reload(rules.signal));
         }
         self.stage = Stage::Stopping(next);

@@ -1,5 +1,7 @@
 //! The machine against a model of a command, under any order of events.
 
+mod rotation;
+
 use std::rc::Rc;
 
 use proptest::prelude::*;
@@ -37,6 +39,8 @@ fn offer(number: u8) -> Offer {
         refusal: (number >= REFUSED).then(String::new),
         undelivered: Vec::new(),
         secrets: None,
+        secret_sources: Rc::default(),
+        is_rotated: false,
         is_rollback: false,
         rules: Rules {
             restarts: number < 6,
