@@ -31,6 +31,9 @@ impl Machine {
         if self.subject.is_container && !self.subject.is_instance && !probation.is_induced {
             return false;
         }
+        if is_success && self.is_done(&probation) {
+            return false;
+        }
         let is_late = self.has_finished() && self.has_offer();
         let has_earlier = self.history.before(self.offer.version()).is_some();
         // A worker may keep ending by itself, as it does after so many jobs.
@@ -64,6 +67,18 @@ impl Machine {
             self.health = Health::Unhealthy;
         }
         next.map(|it| self.stage = Stage::Stopping(it)).is_some()
+    }
+
+    /// Whether an exit with 0 ends a command without a port, because it does not run the offer, and
+    /// so says nothing about that change. Another start would repeat its work.
+    fn is_done(&self, probation: &Probation) -> bool {
+        let is_worker = !self.subject.is_instance && !self.subject.is_container;
+        let is_behind =
+            !self.has_offer() && !self.history.is_withdrawn(self.loaded.source.version());
+        // After Skein's own restart, the fall-back must have worked. If the offer had worked too,
+        // this exit clears it.
+        let has_recovered = self.failure.is_some() && self.has_finished() && !self.may_return();
+        is_worker && is_behind && (!probation.is_induced || has_recovered)
     }
 
     /// Takes the node's verdict on the release that the last order has started.

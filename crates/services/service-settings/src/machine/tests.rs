@@ -298,6 +298,48 @@ fn a_worker_that_ends_with_every_version_settles_the_wanted_one() {
     assert!(!model.machine.exited(true, String::new(), model.now));
 }
 
+/// Version 1 has failed, and the command has just started with version 0 again.
+fn fallen_back(is_instance: bool) -> Model {
+    let mut model = Model::new(is_instance, false);
+    model.run(&[HEALTHY, Input::Offer(1), Permit, Stopped, Crash, Stopped]);
+    assert!(model.env == offer(0).env);
+    model
+}
+
+#[test]
+fn a_new_command_that_succeeds_is_not_repeated_for_a_failed_change() {
+    for (is_instance, is_success) in [(false, true), (false, false), (true, true)] {
+        let Model { machine, now, .. } = fallen_back(is_instance);
+        let mut machine = Machine::new(machine.subject, offer(1), machine.history, None, now);
+        let restarts = machine.exited(is_success, String::new(), now);
+        assert_eq!(restarts, is_instance || !is_success);
+        // Later commands still avoid the version.
+        assert!(machine.state().is_blamed);
+    }
+}
+
+#[test]
+fn a_worker_that_succeeds_on_its_fall_back_ends_once_that_has_worked() {
+    for (seconds, restarts) in [(0, true), (5, false)] {
+        let mut model = fallen_back(false);
+        model.run(&[Wait(seconds)]);
+        let result = model.machine.exited(true, String::new(), model.now);
+        assert_eq!(result, restarts);
+    }
+}
+
+#[test]
+fn a_worker_that_succeeds_before_its_permit_ends_unless_its_version_was_rolled_back() {
+    let mut model = Model::new(false, false);
+    model.run(&[Input::Offer(1)]);
+    assert!(!model.machine.exited(true, String::new(), model.now));
+
+    let Model { machine, now, .. } = changed_to_one(false);
+    let mut machine = Machine::new(machine.subject, offer(1), machine.history, None, now);
+    machine.offer(offer(0));
+    assert!(machine.exited(true, String::new(), now));
+}
+
 #[test]
 fn a_container_keeps_the_files_of_a_finished_change_when_it_exits() {
     let mut model = Model::new(true, true);

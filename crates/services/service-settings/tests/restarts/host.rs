@@ -318,7 +318,11 @@ impl Host {
                 (false, true) => "a worker's exit with 0 falls back",
                 (false, false) => "an exit after a change falls back",
             };
-            world.require(restarts || !is_blamed || may_keep, rule);
+            // Without the wanted version, such an exit may be the end of a job.
+            let is_behind =
+                process.version != world.wanted() && world.applied.contains(&process.version);
+            let is_done = is_zero && !world.application.has_port && is_behind;
+            world.require(restarts || !is_blamed || may_keep || is_done, rule);
             if is_blamed && process.version == world.wanted() {
                 holder.crashed = Some(world.revision);
                 self.crashes += 1;
