@@ -38,8 +38,8 @@ impl Config<'_> {
     /// one resource.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if the change is invalid, or loses a protection or a field of the
-    /// Defaults. Otherwise see [`Client::write_once`].
+    /// [`ClientError::Refused`] if the change is invalid, loses a protection or a field of the
+    /// Defaults, or would fail nearly all traffic. Otherwise see [`Client::write_once`].
     pub async fn apply(self, yaml: impl AsRef<str>) -> Result<Applied, ClientError> {
         let documents = split(yaml.as_ref()).into_iter().enumerate();
         let documents = Vec::from_iter(documents.map(|(index, text)| Document {

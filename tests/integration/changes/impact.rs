@@ -107,6 +107,39 @@ fn a_change_that_fails_an_agents_traffic_is_staged_only_if_that_is_accepted() {
 }
 
 #[test]
+fn a_plain_change_that_fails_all_traffic_is_committed_only_if_that_is_intended() {
+    let mesh = Mesh::start(1);
+    let node = &mesh.nodes[0];
+    let [shop, typo] = ["shop.test", "shop.tset"].map(|it| host("default", it, &["/"]));
+    mesh.apply(&format!("{LISTENER}\n---\n{shop}"));
+    for _ in 0..99 {
+        assert_eq!(status(node, "shop.test", "/"), 200);
+    }
+    assert_eq!(dry_run(&mesh, &typo, &[], 99)["outage"], false);
+    assert_eq!(status(node, "shop.test", "/"), 200);
+    assert_eq!(dry_run(&mesh, &typo, &[], 100)["outage"], true);
+    let maintenance = shop.replace("200", "503");
+    assert_eq!(dry_run(&mesh, &maintenance, &[], 100)["outage"], false);
+
+    // On a busy machine, a plain change may stop waiting for the replay.
+    let refused = until_some("a plain change is refused", || {
+        mesh.apply(&shop);
+        Some(mesh.try_apply(&typo, &[])).filter(|it| it.code != 0)
+    });
+    let refused = refused.exits(1).stderr;
+    assert!(
+        refused.contains("nearly all traffic") && refused.contains("--accept get-shop.test-"),
+        "{refused}"
+    );
+    assert_eq!(status(node, "shop.test", "/"), 200);
+
+    mesh.try_apply(&typo, &["--wait", "--accept-impact"]).ok();
+    assert_eq!(status(node, "shop.test", "/"), 404);
+    mesh.apply(&shop);
+    mesh.skein(&["config", "delete", "VirtualHost/site"]).ok();
+}
+
+#[test]
 fn a_team_cannot_probe_the_traffic_of_other_namespaces() {
     let mesh = Mesh::start(1);
     let bank = host("bank", "*.bank.test", &["/secret"]);

@@ -375,7 +375,8 @@ def check_requests(box: Sandbox, keys: Keys) -> Iterator[str]:
     envoy.kill()
 
     # The client's name is the Common Name of its certificate.
-    apply(config.replace('bind: ":', 'nodes: [member]\nbind: "127.0.0.4:'))
+    moved_to_envoy = config.replace('bind: ":', 'nodes: [member]\nbind: "127.0.0.4:')
+    node.apply(moved_to_envoy, "--wait", "--accept-impact")
     shutil.copy(work / "member.pem", work / "cert.pem")
     shutil.copy(work / "member.key", work / "key.pem")
     bootstrap = node.skein("xds", "bootstrap", f"--credentials-dir={work}", "--timeout=60s")

@@ -189,7 +189,7 @@ def run_all(box: Sandbox, directory: Path) -> None:
                 manifests = box.write("manifests.json", cluster.manifests(objects, gateway, step))
                 # Many tests have invalid references on purpose.
                 config = box.skein("import", "gateway-api", manifests, "--allow-partial")
-                node.apply(config, "--wait", "--owner=import", "--prune")
+                node.apply(config, "--wait", "--owner=import", "--prune", "--accept-impact")
                 for case in step["cases"]:
                     until(str(case), lambda c=case, g=gateway: holds(Case(**c), g), CONSISTENCY_SECONDS)
             print(f"pass  {name}", flush=True)

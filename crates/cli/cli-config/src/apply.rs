@@ -31,8 +31,9 @@ Examples:
 
 Without --prune, resources that are not in the input are left unchanged. If the config is invalid,
 nothing is applied: every error is listed with its position and a remedy, and the exit code is 3.
-A change that loses a protection or a field of the Defaults is refused until you accept that. The
-exit code is then 1, as it is if a roll-out is refused, reverted, aborted or paused.")]
+A change that loses a protection or a field of the Defaults, or that would fail nearly all traffic,
+is refused until you accept that. The exit code is then 1, as it is if a roll-out is refused,
+reverted, aborted or paused.")]
 pub struct Apply {
     #[command(flatten)]
     inputs: Inputs,
@@ -59,7 +60,7 @@ pub struct Apply {
     /// Replace the owner of existing resources, or remove it if the input names none
     #[arg(long)]
     take_over: bool,
-    /// Never ask: prune without showing the plan, and fail if a protection would be lost
+    /// Never ask: prune without showing the plan, and fail if an impact needs acceptance
     #[arg(short, long)]
     yes: bool,
 }

@@ -126,7 +126,7 @@ impl ApplyReport {
         let impact = self
             .refused
             .then(|| self.impact.clone().unwrap_or_default())?;
-        Some(acceptance::blocking(&impact, self.staged))
+        Some(acceptance::blocking(&impact, self.staged || impact.outage))
     }
 
     /// The lost protections that the user has not accepted, if there are any.

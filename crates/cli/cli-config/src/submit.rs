@@ -45,7 +45,7 @@ pub(crate) struct ChangeFlags {
     confirm_within: Option<Duration>,
     #[command(flatten)]
     wait: WaitFlag,
-    /// Whether the user can be asked to accept a lost protection, if standard input does not decide.
+    /// Whether the user can be asked to accept an impact, if standard input does not decide.
     #[arg(skip)]
     pub(crate) can_ask: Option<bool>,
 }
@@ -210,7 +210,7 @@ pub(crate) fn options(message: Option<&str>) -> change::ChangeOptions {
 }
 
 /// Commits a change, unless it is refused for its impact, which [`ChangeFlags::finish`] reports. On a
-/// terminal, the user may accept lost protections.
+/// terminal, the user may accept lost protections and an outage.
 pub(crate) async fn send(
     session: &Session,
     request: &change::SubmitRequest,
@@ -251,9 +251,11 @@ pub(crate) async fn ask(
     Ok(None)
 }
 
-/// Whether a protection is lost, and the user sees and may accept every row that refuses the change.
+/// Whether a protection or nearly all traffic is lost, and the user sees and may accept every row
+/// that refuses the change.
 fn can_be_accepted(blocking: &Impact) -> bool {
-    (blocking.access.iter()).any(|it| blocking.unaccepted.contains(&it.id))
+    let loses_protection = (blocking.access.iter()).any(|it| blocking.unaccepted.contains(&it.id));
+    (loses_protection || blocking.outage)
         && !blocking.omits_unaccepted
         && !blocking.opens_other_namespaces
         && !blocking.fails_other_namespaces

@@ -1176,8 +1176,9 @@ pub mod proposals_server {
     /// responds with UNIMPLEMENTED.
     pub trait Proposals: Send + Sync + 'static {
         /// Like `Changes.Apply`. First the nodes replay their samples of traffic through the proposed
-        /// config. A change that loses a protection is not committed, and neither is a staged one that
-        /// would fail or redirect traffic which succeeds today: the call succeeds, with `refused` set.
+        /// config. A change that loses a protection or nearly all traffic is not committed, and neither is a
+        /// staged one that would fail or redirect traffic which succeeds today: the call succeeds, with
+        /// `refused` set.
         fn submit(
             &self,
             request: tonic::Request<super::SubmitRequest>,
@@ -1332,8 +1333,9 @@ pub mod proposals_client {
             self
         }
         /// Like `Changes.Apply`. First the nodes replay their samples of traffic through the proposed
-        /// config. A change that loses a protection is not committed, and neither is a staged one that
-        /// would fail or redirect traffic which succeeds today: the call succeeds, with `refused` set.
+        /// config. A change that loses a protection or nearly all traffic is not committed, and neither is a
+        /// staged one that would fail or redirect traffic which succeeds today: the call succeeds, with
+        /// `refused` set.
         pub async fn submit(
             &mut self,
             request: impl tonic::IntoRequest<super::SubmitRequest>,

@@ -17,6 +17,10 @@ use crate::view::Origin;
 pub const ROWS_MAX: usize = 50;
 /// A node's texts are truncated to this many characters.
 const TEXT_CHARS_MAX: usize = 300;
+/// The fewest requests and connections that are evidence of an outage.
+const OUTAGE_COUNT_MIN: u64 = 100;
+/// The smallest part of the successes that an outage takes. A health check often survives one.
+const OUTAGE_SHARE_MIN: f64 = 0.9;
 
 /// The view of recent dry runs and changes. It has clients' hosts and paths, so it is not part of
 /// the view of roll-outs, which monitors may read.
@@ -103,6 +107,21 @@ impl Replays {
         let fails = |row: &ImpactRow| row.effect == Effect::Fails && count(row);
         let mut nodes = self.judged.values();
         nodes.any(|node| node.omitted_rows > 0 && node.rows.iter().all(fails))
+    }
+
+    /// Whether the rows that `count` leave nearly all of the mesh's successful traffic unserved.
+    pub fn is_outage(&self, count: impl Fn(&ImpactRow) -> bool) -> bool {
+        let rows = self.failing().filter(|row| row.is_unserved && count(row));
+        let unserved = rows.map(|row| row.count).fold(0, u64::saturating_add);
+        let (mut total, mut failed) = (0_u64, 0_u64);
+        for node in self.judged() {
+            total = total.saturating_add(node.total);
+            failed = failed.saturating_add(node.failed);
+        }
+        // If most traffic fails already, the change is probably a repair, which must not wait.
+        unserved > failed
+            && unserved >= OUTAGE_COUNT_MIN
+            && unserved as f64 / total.saturating_sub(failed).max(1) as f64 >= OUTAGE_SHARE_MIN
     }
 
     /// The impact on all namespaces.
@@ -241,6 +260,38 @@ mod tests {
         assert_eq!(first.nodes, ["n0", "n1"]);
         assert_eq!((impact.nodes, impact.omitted_rows), (2, 11));
         assert_eq!(impact.not_judged[0].nodes, ["n2"]);
+    }
+
+    #[test]
+    fn an_outage_takes_nearly_all_of_enough_successes() {
+        // Each of two nodes has these numbers.
+        for (unserved, served, failed, is_outage) in [
+            (50, 0, 0, true),
+            (49, 0, 0, false),
+            (90, 10, 0, true),
+            (89, 11, 0, false),
+            (90, 10, 89, true),
+            (90, 10, 90, false),
+        ] {
+            let lost = ImpactRow {
+                is_unserved: true,
+                ..row(Effect::Fails, "/", unserved)
+            };
+            let impact = NodeImpact {
+                is_sampling: true,
+                total: unserved + served + failed,
+                failed,
+                rows: vec![lost],
+                ..NodeImpact::default()
+            };
+            let mut replays = Replays::default();
+            for node in ["n1", "n2"] {
+                replays.add(node.parse().unwrap(), Ok(impact.clone()));
+            }
+            assert_eq!(replays.is_outage(|_| true), is_outage, "{impact:?}");
+        }
+        let rejected = replays([(500, vec![row(Effect::Fails, "/", 500)])]);
+        assert!(!rejected.is_outage(|_| true));
     }
 
     #[test]

@@ -262,6 +262,7 @@ export interface Impact {
   accepted: string[];
   unaccepted: string[];
   omits_unaccepted: boolean;
+  outage: boolean;
   opens_other_namespaces: boolean;
   limited: boolean;
   fails_other_namespaces: boolean;

@@ -75,7 +75,7 @@ pub(crate) fn replay(
         } else {
             &mut pending
         };
-        let failure = Failure::request(Outcome::ClientError, bucket.failure_text());
+        let failure = Failure::request(Outcome::ClientError, bucket.failure_text()).deliberate();
         for &(shape, weight) in &bucket.shapes {
             configs.compare(shape, |both| {
                 rows.add_differences(both, vec![both.fails(failure.clone())], weight);
@@ -92,6 +92,7 @@ pub(crate) fn replay(
         is_sampling: true,
         span_secs: sample.span_secs,
         total,
+        failed: sample.failed,
         buckets,
         ..impact
     }

@@ -25,14 +25,15 @@ pub(crate) fn unmatched(id: &str) -> DiagnosticLine {
     ))
 }
 
-/// The part of `impact` for which a change is refused. Failing traffic refuses only a staged one.
-pub(super) fn blocking(impact: &Impact, is_staged: bool) -> Impact {
+/// The part of `impact` for which a change is refused.
+pub(super) fn blocking(impact: &Impact, counts_traffic: bool) -> Impact {
     let mut impact = impact.clone();
-    if !is_staged {
+    if !counts_traffic {
         let access = &impact.access;
         (impact.unaccepted).retain(|id| access.iter().any(|it| it.id == *id));
         impact.omits_unaccepted &= impact.omitted_access > 0;
         impact.fails_other_namespaces = false;
+        impact.outage = false;
     }
     impact
 }
@@ -48,6 +49,7 @@ pub(crate) fn refusal(impact: &Impact) -> String {
         _ if impact.fails_other_namespaces => "fail traffic of namespaces that you may not read",
         (true, true) => "open access, and fail or redirect traffic that succeeds today",
         (true, false) => "open access",
+        (false, _) if impact.outage => "fail nearly all traffic that succeeds today",
         (false, false) if impact.omits_unaccepted => "have more impact than is listed",
         (false, false) if impact.opens_other_namespaces => {
             "open access in namespaces that you may not change"

@@ -48,6 +48,8 @@ pub struct Impact {
     pub unaccepted: BTreeSet<String>,
     /// Rows that were cut off refuse it too.
     pub omits_unaccepted: bool,
+    /// Nearly all traffic would fail, so those rows refuse the change although it is not staged.
+    pub outage: bool,
     /// The change opens access to resources that the caller may not change.
     pub opens_other_namespaces: bool,
     /// The rows cover only the namespaces that the caller may read.

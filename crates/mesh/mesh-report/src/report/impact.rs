@@ -26,6 +26,8 @@ pub struct NodeImpact {
     /// The estimated requests and connections in that time, including those that failed. A service
     /// call counts on the caller's node only.
     pub total: u64,
+    /// The part of `total` that failed. Skein 0.6 reports none.
+    pub failed: u64,
     /// The flows whose successes were replayed, up to a limit. Skein 0.3 reports none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub flows: Vec<FlowKey>,
@@ -97,6 +99,9 @@ pub struct ImpactRow {
     pub effect: Effect,
     /// The kind of outcome under the new config.
     pub outcome: Outcome,
+    /// It fails, and not by a rule that exists to reject or redirect, such as a login or a
+    /// maintenance page. Skein 0.6 never sets this.
+    pub is_unserved: bool,
     /// Such as `port 8080`, `GET shop.example.com/cart` or `web → payments`. It has clients' text.
     pub traffic: String,
     /// The new outcome, such as `no listener`, `404` or `denied by Authorization/payments`.

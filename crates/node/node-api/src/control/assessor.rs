@@ -42,7 +42,7 @@ const THOROUGH: Budget = Budget {
     timeout_share: 0.6,
     bytes: 3 << 20,
 };
-/// For a change that is committed whatever its impact on traffic.
+/// For any other change. Its impact on traffic refuses it only if that is an outage.
 const QUICK: Budget = Budget {
     time: Duration::from_millis(300),
     timeout_share: 0.2,
@@ -222,6 +222,12 @@ impl Candidate {
         self.is_dry_run || self.validated.is_staged
     }
 
+    /// Whether it only deletes, and not by pruning, which needs an owner.
+    fn is_named_deletion(&self) -> bool {
+        let mut effective = self.changes.iter().filter(|it| has_effect(it));
+        self.is_manual && effective.all(|it| it.action() == v1::Action::Deleted)
+    }
+
     fn warnings(&self, nodes: &[v1::NodeStatus]) -> Vec<Diagnostic> {
         let review = Review {
             image: &self.image,
@@ -280,6 +286,7 @@ impl Candidate {
         let intent = Intent {
             is_dry_run: self.is_dry_run,
             is_staged: false,
+            is_named_deletion: false,
             acceptance,
         };
         let opened = self.opened(&Access::new(&self.image, &self.caller));
@@ -291,6 +298,7 @@ impl Candidate {
         let intent = Intent {
             is_dry_run: self.is_dry_run,
             is_staged: self.validated.is_staged,
+            is_named_deletion: self.is_named_deletion(),
             acceptance,
         };
         let (before, after) = (

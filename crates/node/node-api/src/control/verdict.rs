@@ -23,6 +23,8 @@ pub(crate) struct Acceptance {
 pub(crate) struct Intent<'a> {
     pub(crate) is_dry_run: bool,
     pub(crate) is_staged: bool,
+    /// The caller has named what to delete, and so expects its traffic to end.
+    pub(crate) is_named_deletion: bool,
     pub(crate) acceptance: &'a Acceptance,
 }
 
@@ -68,10 +70,14 @@ impl Verdict {
 
         let is_foreign = |it: &Opened| !it.may_accept && !it.row.grant;
         impact.opens_other_namespaces = visible().any(is_foreign);
-        // Failing traffic refuses only a staged change, so that retiring a route stays one command.
+        // Smaller failures refuse only a staged change, so that retiring a route stays one command.
+        impact.outage = !intent.is_staged
+            && !intent.is_named_deletion
+            && replays.is_outage(|it| is_visible(it) && !intent.acceptance.covers(&it.id()));
         let refuses = |it: &Impact| {
             let is_unaccepted = !it.unaccepted.is_empty() || it.omits_unaccepted;
-            loses_protection || it.opens_other_namespaces || (intent.is_staged && is_unaccepted)
+            let fails_traffic = it.outage || (intent.is_staged && is_unaccepted);
+            loses_protection || it.opens_other_namespaces || fails_traffic
         };
         let mut is_refused = refuses(&impact);
         // A change that is refused anyway is as good a probe as a dry run.
@@ -166,6 +172,7 @@ mod tests {
     fn judge(rows: &[ImpactRow], opened: &[Opened], flags: &str) -> Verdict {
         let impact = NodeImpact {
             is_sampling: true,
+            total: rows.iter().map(|it| it.count).sum(),
             rows: rows.to_vec(),
             omitted_rows: flags.contains("truncated").into(),
             ..NodeImpact::default()
@@ -179,6 +186,7 @@ mod tests {
         let intent = Intent {
             is_dry_run: flags.contains("dry"),
             is_staged: flags.contains("staged"),
+            is_named_deletion: flags.contains("delete"),
             acceptance: &acceptance,
         };
         let is_visible = |row: &ImpactRow| row.namespaces == ["shop"];
@@ -223,6 +231,26 @@ mod tests {
         assert!(!judge(&rows, &[opened("shop", 1)], "1").is_refused);
         assert!(judge(&[], &[opened("bank", 1)], "accept").is_refused);
         assert!(!judge(&[], &[opened("bank", 1)], "dry").is_refused);
+    }
+
+    #[test]
+    fn an_outage_refuses_an_unstaged_change_unless_it_is_intended() {
+        let unserved = |namespace: &str| ImpactRow {
+            is_unserved: true,
+            count: 100,
+            ..failing(namespace, 1)
+        };
+        let own = [unserved("shop")];
+        let id = own[0].id();
+        for flags in ["", "dry"] {
+            let verdict = judge(&own, &[], flags);
+            assert!(verdict.is_refused && verdict.impact.outage);
+            assert!(verdict.impact.unaccepted.contains(&id));
+        }
+        for flags in ["accept", "delete", id.as_str()] {
+            assert!(!judge(&own, &[], flags).is_refused, "{flags}");
+        }
+        assert!(!judge(&[unserved("bank")], &[], "dry").impact.outage);
     }
 
     #[test]

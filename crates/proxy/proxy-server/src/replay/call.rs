@@ -97,7 +97,7 @@ pub(super) fn receive<'a>(trace: &mut Trace<'a>, call: &Call) -> Result<End<'a>,
     }
     let resource = decision.reason.resource();
     let text = format!("denied by {}", resource.unwrap_or_default());
-    Err(Failure::new(Outcome::ClientError, Scope::Request, text))
+    Err(Failure::new(Outcome::ClientError, Scope::Request, text).deliberate())
 }
 
 /// Both ends of a call need their Service, which gives them their identity.

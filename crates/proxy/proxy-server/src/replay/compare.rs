@@ -28,6 +28,7 @@ pub(super) struct Comparison<'a> {
 pub(super) struct Difference {
     pub(super) effect: Effect,
     pub(super) outcome: Outcome,
+    pub(super) is_unserved: bool,
     pub(super) scope: Scope,
     pub(super) text: String,
     /// The share of the shape's successes.
@@ -41,6 +42,7 @@ impl Difference {
         Self {
             effect,
             outcome,
+            is_unserved: false,
             scope,
             text,
             share: 1.0,
@@ -162,6 +164,7 @@ impl Comparison<'_> {
             outcome,
             scope,
             text,
+            is_deliberate,
         } = failure;
         if let Some(route) = self.new.undecided_routes.first() {
             return Difference::unknown(scope, format!("{text}, depending on {}", route.input));
@@ -174,7 +177,10 @@ impl Comparison<'_> {
         if was_local && matches!(self.old.end, End::Forward(_)) {
             return Difference::unknown(scope, format!("{text}, if it succeeds today"));
         }
-        Difference::new(Effect::Fails, outcome, scope, text)
+        Difference {
+            is_unserved: !is_deliberate && outcome != Outcome::Served,
+            ..Difference::new(Effect::Fails, outcome, scope, text)
+        }
     }
 
     fn other_protocol(&self) -> Difference {
@@ -255,7 +261,8 @@ impl Comparison<'_> {
         };
         let [before, after] =
             [old, self.new].map(|it| redirect::target(old, it, self.upstreams, self.urls));
-        let fails = |text: String| self.fails(Failure::request(Outcome::Redirect, text));
+        let fails =
+            |text: String| self.fails(Failure::request(Outcome::Redirect, text).deliberate());
         Some(
             match (after, redirect::obstacle(self.new, status, location)) {
                 // If its clients follow it, the target has a row of its own.

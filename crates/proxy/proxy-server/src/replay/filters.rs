@@ -31,10 +31,11 @@ pub(super) fn pass<'a>(
     for &(filter, step) in &trace.filters.steps {
         let denial = |status, reason: &str| {
             let text = format!("{reason} filter {}", filter.id);
-            match request {
+            let failure = match request {
                 Some(_) => Failure::status(status, &text),
                 None => Failure::new(Outcome::ClientError, Scope::Request, text),
-            }
+            };
+            failure.deliberate()
         };
         match step {
             Step::Pass => {}

@@ -134,7 +134,7 @@ fn serve_once<'a>(
         && let Ok(file) = trace.node.file(&page.file, FileName::NONE)
     {
         return match page.status(request.view.method, Some(file.size)) {
-            status @ 400.. => Err(Failure::status(status, "maintenance page")),
+            status @ 400.. => Err(Failure::status(status, "maintenance page").deliberate()),
             status => Ok(End::Respond(status)),
         };
     }
@@ -272,7 +272,7 @@ fn act<'a>(
             })
         }
         Handler::Respond(response) => match response.status {
-            status @ 400.. => Err(Failure::status(status, "direct response")),
+            status @ 400.. => Err(Failure::status(status, "direct response").deliberate()),
             status @ (300..=303 | 307 | 308) => {
                 let mut headers = response.headers.iter();
                 let location = headers.find(|(name, _)| name.eq_ignore_ascii_case("location"));

@@ -84,6 +84,7 @@ impl Rows {
                 let row = ImpactRow {
                     effect: difference.effect,
                     outcome: difference.outcome,
+                    is_unserved: difference.is_unserved,
                     after: difference.text.clone(),
                     before: before(old, served, &difference),
                     namespaces: namespaces(old, difference.scope),

@@ -261,6 +261,25 @@ fn routes_fail_move_or_cannot_be_judged() {
 }
 
 #[test]
+fn traffic_that_a_rule_rejects_or_redirects_is_not_unserved() {
+    let shapes = [Shape::http("a/", &[])];
+    let jwt = "to: app, filters: [jwt: {jwks: {url: 'https://k.test/'}}]";
+    for (part, new, is_unserved) in [
+        ("':80'", "':81'", true),
+        ("[a]", "[b]", true),
+        ("to: app", "to: empty", true),
+        ("to: app", "redirect: {host: a}", true),
+        ("to: app", "redirect: {host: b}", false),
+        ("to: app", "respond: {status: 503}", false),
+        ("to: app", jwt, false),
+    ] {
+        let rows = impact(&shapes, BASE, &BASE.replace(part, new)).rows;
+        let rows = Vec::from_iter(rows.iter().map(|it| (it.effect, it.is_unserved)));
+        assert_eq!(rows, [(Effect::Fails, is_unserved)], "{new}");
+    }
+}
+
+#[test]
 fn an_edited_redirect_is_not_judged_unless_its_target_is_known() {
     let routes = "match: {path: /a}, redirect: {path: /offers}}, \
         {match: {path: /local}, respond: {status: 200}}, {to: app";

@@ -132,6 +132,8 @@ pub(super) struct Failure {
     pub(super) outcome: Outcome,
     pub(super) scope: Scope,
     pub(super) text: String,
+    /// The config has a rule whose purpose is to reject or redirect this traffic.
+    pub(super) is_deliberate: bool,
 }
 
 /// What the traffic that shares a result has in common.
@@ -187,6 +189,14 @@ impl Failure {
             outcome,
             scope,
             text,
+            is_deliberate: false,
+        }
+    }
+
+    pub(super) fn deliberate(self) -> Self {
+        Self {
+            is_deliberate: true,
+            ..self
         }
     }
 
