@@ -59,7 +59,7 @@ pub struct HeadersSpec {
     )]
     pub request: Option<Box<HeaderEditsSpec>>,
     /// Mutations of responses before they are sent to the client. They also apply to local replies
-    /// once a route has matched.
+    /// once a route has matched. Those of a Listener apply even if no route matches.
     ///
     /// Default: none.
     #[serde(

@@ -70,9 +70,9 @@ pub(super) async fn replace_routed(
     replace(page, reply);
 }
 
-/// Replaces the body of the reply to a request without a route, if its virtual host or its listener
-/// has a page. `target` is `None` if it is invalid.
-pub(super) async fn replace_unrouted(
+/// Gives the reply to a request without a route any page of its virtual host or its listener, and then
+/// the listener's header edits. `target` is `None` if it is invalid.
+pub(super) async fn complete_unrouted(
     request: &IncomingRequest<'_, '_>,
     target: Option<&Target<'_>>,
     record: &RequestRecord<'_>,
@@ -87,9 +87,6 @@ pub(super) async fn replace_unrouted(
         .and_then(|it| listener.router.virtual_host(it));
     let of_host = host.and_then(|it| it.route_at(0)?.error_pages[0].find(status));
     let entry = of_host.or_else(|| listener.error_pages.find(status));
-    let Some(entry) = entry.filter(|_| takes_page(head)) else {
-        return;
-    };
     let write = |variable: &Variable, out: &mut Vec<u8>| match variable {
         Variable::ClientAddress => append(out, Some(connection.client_ip(head))),
         Variable::PeerAddress => out.extend_from_slice(connection.peer_ip.as_bytes()),
@@ -121,8 +118,14 @@ pub(super) async fn replace_unrouted(
         Variable::RequestHeader(name) if name == header::HOST => append(out, authority),
         Variable::RequestHeader(name) => append(out, joined_values(&head.headers, name.as_str())),
     };
-    let page = Page::new(entry, &connection.worker, head, message(reply), &write).await;
-    replace(page, reply);
+    if let Some(entry) = entry.filter(|_| takes_page(head)) {
+        let page = Page::new(entry, &connection.worker, head, message(reply), &write).await;
+        replace(page, reply);
+    }
+    // Not by status: the reply is an error, although that to a gRPC call has 200.
+    for edit in &listener.headers.response {
+        edit.apply(&mut reply.headers, &write);
+    }
 }
 
 fn message(reply: &LocalReply) -> &[u8] {

@@ -145,7 +145,8 @@ fn note_rejection<'l>(
     }
 }
 
-/// [`reject`], with any error page. Callers box it, to keep the future of other requests small.
+/// [`reject`], with any error page and the listener's header edits. Callers box it, to keep the future
+/// of other requests small.
 async fn reject_unrouted(
     reason: ReplyReason,
     request: &IncomingRequest<'_, '_>,
@@ -153,7 +154,7 @@ async fn reject_unrouted(
     record: &mut RequestRecord<'_>,
 ) -> Outcome {
     let mut reply = reject(reason, &request.connection.worker, request.head, record);
-    error_page::replace_unrouted(request, target, record, &mut reply).await;
+    error_page::complete_unrouted(request, target, record, &mut reply).await;
     Outcome::Reply(reply)
 }
 

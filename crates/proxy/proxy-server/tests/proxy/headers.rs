@@ -211,6 +211,32 @@ async fn response_edits_apply_to_local_replies_once_a_route_matched() {
 }
 
 #[tokio::test]
+async fn only_the_listeners_response_edits_apply_if_no_route_matches() {
+    let backend = Backend::with_body("ok").await;
+    let levels = Levels {
+        listener: "response: { add: { x-edge: '%RESPONSE_CODE% %REQ(:path)%' } }, \
+                   response_on_success: { set: { x-success: '1' } }",
+        host: "response: { set: { x-host: '1' } }",
+        ..Levels::default()
+    };
+    let yaml = config(levels, &backend)
+        .replace("[\"*\"]", "[h]")
+        .replace("{ to: web,", "{ match: { path: /web }, to: web,");
+    let proxy = TestProxy::start(&yaml).await;
+    let mut client = proxy.connect().await;
+    for host in ["h", "unknown"] {
+        client
+            .send(&format!("GET /none HTTP/1.1\r\nhost: {host}\r\n\r\n"))
+            .await;
+        let response = client.response().await;
+        assert_eq!(response.status, 404, "{}", response.head);
+        assert_eq!(response.header("x-edge"), ["404 /none"]);
+        assert!(response.header("x-success").is_empty());
+        assert!(response.header("x-host").is_empty());
+    }
+}
+
+#[tokio::test]
 async fn edits_apply_to_http2_clients() {
     let backend = Backend::http(|_| {
         b"HTTP/1.1 200 OK\r\nserver: s\r\nconnection: x-hop\r\nx-hop: 1\r\ncontent-length: 2\r\n\r\nok"
