@@ -7,6 +7,7 @@ mod certificates;
 #[cfg(test)]
 mod equivalence_tests;
 mod mismatches;
+mod node_names;
 mod proxy_loops;
 mod redirects;
 mod rotation;
@@ -160,6 +161,9 @@ impl Validated {
             warnings.extend(unauthorized_routes(resource));
             if let Some(nodes) = environment.nodes {
                 warnings.extend(selectors::unmatched(resource, nodes));
+                if let Some(grant) = self.linked.defaults.grant(resource.namespace()) {
+                    warnings.extend(node_names::ungranted(resource, grant, nodes));
+                }
             }
         }
         let has_listener = has_kind(ids, &[Kind::Listener]);

@@ -211,6 +211,23 @@ fn an_https_redirect_loops_once_the_tls_listener_serves_it() {
 }
 
 #[test]
+fn a_teams_upstream_with_the_name_of_a_node_needs_a_grant() {
+    const DEFAULTS: &str =
+        "{kind: Defaults, namespaces: [{name: shop, node_upstreams: ['10.0.0.1:4000']}]}";
+    for (namespace, to, expected) in [
+        ("shop", "n1:3000", "shop/v routes[0].to"),
+        ("shop", "n1:4000", ""),
+        ("shop", "db:3000", ""),
+        ("unlisted", "n1:3000", ""),
+    ] {
+        let settings = format!("namespace: {namespace}, domains: [a.test]");
+        let site = host("v", &settings, &format!("{{to: '{to}'}}"));
+        let found = fields(&[PLAIN, DEFAULTS], &[&site]);
+        assert_eq!(found, expected, "{to} in {namespace}");
+    }
+}
+
+#[test]
 fn a_selector_must_match_a_node() {
     let cluster = |nodes| format!("{{kind: Cluster, name: c, service: c, nodes: {nodes}}}");
     for nodes in ["[n2]", "[n1, n2]", "{zone: b}", "{zone: a, tier: x}"] {
