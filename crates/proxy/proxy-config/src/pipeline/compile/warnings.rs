@@ -184,6 +184,7 @@ impl Validated {
         warnings.extend(mismatches::unusable_h2(&self.linked, related));
         let publishing = self.dependent_hosts(&self.with_routed_services(ids));
         warnings.extend(bypassed_splits::of_hosts(&self.linked, set, &publishing));
+        warnings.extend(bypassed_splits::of_edge_splits(&self.linked, set, &hosts));
         warnings.extend(telemetry::missing_outputs(set, &dependent));
         if has_kind(ids, &[Kind::Settings, Kind::Secret]) {
             for resource in set.of_kind(Kind::Settings) {

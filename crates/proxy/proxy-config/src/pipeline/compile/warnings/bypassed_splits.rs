@@ -1,7 +1,10 @@
 //! Finds edge routes that reach every instance of a Service whose calls are split.
 //!
 //! A virtual host under `.skein` routes only the calls between services. Visitors bypass it, so a
-//! canary that it limits to a tenth of the calls gets an equal share of theirs.
+//! canary that it limits to a tenth of the calls gets an equal share of theirs. Likewise, a split in
+//! an edge route does not bind the other routes.
+
+use std::collections::BTreeMap;
 
 use proxy_syntax::Diagnostic;
 
@@ -44,6 +47,53 @@ pub(super) fn of_hosts(linked: &Linked, set: &ConfigSet, hosts: &[&Resource]) ->
         }
     }
     warnings
+}
+
+/// The edge routes without a subset, beside one of `hosts` that splits their Service into subsets.
+/// The search starts at the split, so that a change without one visits no other host.
+pub(super) fn of_edge_splits(
+    linked: &Linked,
+    set: &ConfigSet,
+    hosts: &[&Resource],
+) -> Vec<Diagnostic> {
+    let mut splitting = BTreeMap::new();
+    for host in hosts {
+        for target in routes(host).iter().filter_map(split_into_subsets) {
+            if let Some(service) = &target.service {
+                let key = (service.resolve(host.namespace()), target.port.clone());
+                splitting.insert(key, host.id());
+            }
+        }
+    }
+    let mut warnings = Vec::new();
+    for ((name, port), other) in splitting {
+        let text = format!(
+            "{other} splits Service/{name} into subsets, but these requests reach every instance, \
+             including a canary; give this route a `subset` too"
+        );
+        let kind = Kind::Service;
+        let id = ResourceId { kind, name };
+        let referrers = linked.referrers(&id).filter_map(|it| set.resource(it));
+        for host in referrers.filter(|it| !is_service_host(it)) {
+            for (index, route) in routes(host).iter().enumerate() {
+                let whole = whole_service(host, route);
+                if whole.is_some_and(|(name, target)| name == id.name && target.port == port) {
+                    warnings.push(host.diagnostic(&format!("routes[{index}].to"), &text));
+                }
+            }
+        }
+    }
+    warnings
+}
+
+/// The first target, if `route` lists several subsets of its Service. A single subset may just be a
+/// role, such as the primary.
+fn split_into_subsets(route: &RouteSpec) -> Option<&Target> {
+    let mut subsets = targets(route).filter(|it| it.service.is_some() && !it.subset.is_empty());
+    let first = subsets.next()?;
+    subsets
+        .any(|it| it.service == first.service)
+        .then_some(first)
 }
 
 fn routes(host: &Resource) -> &[RouteSpec] {

@@ -407,3 +407,33 @@ fn an_edge_route_that_bypasses_a_services_split_is_reported() {
         assert_eq!(fields(&[PLAIN, SERVICES, &edge, &calls], &[&calls]), "");
     }
 }
+
+#[test]
+fn a_route_without_a_subset_beside_a_split_into_subsets_is_reported() {
+    const SERVICES: &str = "{kind: Service, name: web, ports: [80, {name: admin, port: 81}]}
+---
+{kind: Service, name: next}";
+    const WHOLE: &str = "to: {service: web}";
+    const STABLE: &str = "to: {service: web}, subset: {v: a}";
+    const SPLIT: &str =
+        "to: [{service: web, subset: {v: a}}, {service: web, subset: {v: b}, weight: 0}]";
+    for (api, rest, warns) in [
+        (WHOLE, SPLIT, true),
+        (STABLE, SPLIT, false),
+        (SPLIT, SPLIT, false),
+        ("to: {service: next}", SPLIT, false),
+        ("to: {service: web, port: admin}", SPLIT, false),
+        (WHOLE, STABLE, false),
+    ] {
+        let expected = if warns { "api routes[0].to" } else { "" };
+        let routes = format!("{{match: {{path: /api}}, {api}}}, {{{rest}}}");
+        let both = host("api", "domains: [a.test]", &routes);
+        assert_eq!(fields(&[PLAIN, SERVICES], &[&both]), expected, "{routes}");
+
+        let api = host("api", "domains: [a.test]", &format!("{{{api}}}"));
+        let shop = host("shop", "domains: [b.test]", &format!("{{{rest}}}"));
+        let found = fields(&[PLAIN, SERVICES, &api], &[&shop]);
+        assert_eq!(found, expected, "{routes}");
+        assert_eq!(fields(&[PLAIN, SERVICES, &api, &shop], &[&shop]), "");
+    }
+}
