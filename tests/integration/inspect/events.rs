@@ -27,6 +27,29 @@ fn finding<'a>(doctor: &'a Value, check: &str) -> &'a Value {
     findings.find(|it| it["check"] == check).unwrap()
 }
 
+/// Each node's own address stands for its machine.
+fn doctor_follows_the_endpoints_of_a_cluster(mesh: &Mesh) {
+    let node = &mesh.nodes[1];
+    let first = Upstream::start("first", node.address(0));
+    let second = Upstream::start("second", (mesh.subnet.ip(102), 0));
+    let apply = |endpoints: String| {
+        mesh.apply(&format!(
+            "{{kind: Cluster, name: last, endpoints: [{endpoints}], \
+              probe: {{http: /healthz, every: 300ms, timeout: 5s}}}}"
+        ));
+    };
+    let can_stop = || mesh.skein(&["doctor", "--can-stop", &node.name]);
+    apply(format!("'{}'", first.address));
+    until("no route needs the machine", || can_stop().code == 0);
+    mesh.apply("{kind: VirtualHost, name: last, domains: [last.test], routes: [{to: last}]}");
+    until("the machine has the last endpoint", || {
+        let refusal = can_stop();
+        refusal.code == 1 && refusal.stdout.contains("Cluster/last has its last healthy")
+    });
+    apply(format!("'{}', '{}'", first.address, second.address));
+    until("another machine has one", || can_stop().code == 0);
+}
+
 #[test]
 fn events_and_doctor_follow_a_change_a_dead_endpoint_and_a_dead_leader() {
     real_timeouts();
@@ -65,6 +88,7 @@ fn events_and_doctor_follow_a_change_a_dead_endpoint_and_a_dead_leader() {
     });
     checked.die();
     wait_for_event(&mesh, "checked", "fails its health checks", 3);
+    doctor_follows_the_endpoints_of_a_cluster(&mesh);
 
     let (leader, elections) = (mesh.leader(), events(&mesh, "", "elected").len());
     let name = mesh.nodes[leader].name.clone();

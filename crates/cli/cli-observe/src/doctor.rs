@@ -27,7 +27,7 @@ pub struct DoctorCommand {
     /// Exit with 1 on warnings too
     #[arg(long)]
     strict: bool,
-    /// Check only that the quorum and every service survive without this node
+    /// Check only that the quorum, Services and Clusters survive without this node
     #[arg(long, value_name = "NODE")]
     can_stop: Option<NodeName>,
 }

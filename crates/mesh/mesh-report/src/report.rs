@@ -22,6 +22,7 @@ mod vitals;
 mod xds;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use model::{ConfigRevision, NodeName};
 use serde::{Deserialize, Serialize};
@@ -116,6 +117,12 @@ pub struct ReportRequest {
     /// Selects [`Report::removal_delay_ms`], with the id of an identity that is about to be removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub removal: Option<String>,
+    /// Selects [`Report::machine`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub machine: bool,
+    /// Selects [`Report::stranded_clusters`], with the addresses of a machine that is about to stop.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stopping_machine: Option<Vec<IpAddr>>,
 }
 
 /// A request of `skein restart` that a server has authorized.
@@ -222,6 +229,13 @@ pub struct Report {
     /// to notice. 0.6 ignores the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub removal_delay_ms: Option<u64>,
+    /// The addresses of its machine's interfaces, except loopback. 0.6 does not report them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub machine: Vec<IpAddr>,
+    /// The clusters (`namespace/name`) that the node uses, and that would lose their last healthy
+    /// endpoint with the stopping machine. 0.6 does not report them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stranded_clusters: Option<Vec<String>>,
 }
 
 impl Report {

@@ -1,9 +1,12 @@
-//! Whether the quorum and every service survive without one node. Only nodes that have just
-//! responded count as survivors.
+//! Whether the quorum, every service and every cluster survive without one node and its machine.
+//! Only nodes that have just responded count as survivors.
+
+use std::collections::BTreeSet;
 
 use super::check::Check;
 use super::facts::{Facts, NodeFacts};
 use super::ports;
+use crate::problem::resource_subject;
 use crate::report::{DialTarget, Port};
 use crate::view::{Finding, InstanceHealth, InstanceRow, Outcome, ServiceInstances};
 
@@ -14,7 +17,7 @@ pub fn examine_stop(facts: &Facts, services: &[ServiceInstances], name: &str) ->
         dials: ports::results(&facts.nodes),
         name,
     };
-    [stop.quorum(), stop.services(services)]
+    [stop.quorum(), stop.services(services), stop.clusters()]
         .map(Check::into_findings)
         .concat()
 }
@@ -83,6 +86,26 @@ impl Stop<'_> {
                 format!("each service on {name} has a working instance elsewhere ({count} checked)")
             }
         })
+    }
+
+    /// Each remaining node judges for itself, because routes, names and health differ between nodes.
+    fn clusters(&self) -> Check {
+        let (mut check, name) = (Check::new("clusters"), self.name);
+        let others = || self.facts.live_nodes().filter(|it| it.name != name);
+        let reports = Vec::from_iter(others().filter_map(|it| it.stranded_clusters.as_ref()));
+        for cluster in BTreeSet::from_iter(reports.iter().copied().flatten()) {
+            let subject = resource_subject(&format!("Cluster/{cluster}"));
+            let message = format!("{subject} has its last healthy endpoint on {name}'s machine");
+            let remedy = "add or repair an endpoint on another machine; see `skein endpoints`. A \
+                          restart of only the node does not stop the endpoint";
+            check.advise(Outcome::Failure, None, message, remedy);
+        }
+        let mut summary = format!("no Cluster in use depends on {name}'s machine");
+        let (checked, all) = (reports.len(), others().count());
+        if checked < all {
+            summary += &format!(" (checked on {checked} of {all} other nodes)");
+        }
+        check.finish(summary)
     }
 
     fn instance_problem(&self, instance: &InstanceRow) -> Option<String> {

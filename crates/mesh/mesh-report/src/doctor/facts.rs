@@ -129,6 +129,8 @@ pub struct NodeFacts {
     pub error: Option<String>,
     /// Why it sent no report.
     pub missing: Option<String>,
+    /// For the check of a stop, its [`crate::report::Report::stranded_clusters`].
+    pub stranded_clusters: Option<Vec<String>>,
     /// Its fastest response.
     pub probe: Option<Probe>,
 }

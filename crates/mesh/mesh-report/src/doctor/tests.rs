@@ -452,3 +452,30 @@ fn a_node_can_stop_only_on_evidence_that_the_others_work() {
         "services"
     );
 }
+
+#[test]
+fn a_machine_cannot_stop_while_another_node_needs_its_endpoints() {
+    let stop_n3 = |reports: [Option<&[&str]>; 3]| {
+        let mut facts = healthy();
+        for (node, keys) in facts.nodes.iter_mut().zip(reports) {
+            node.stranded_clusters = keys.map(|it| it.iter().map(ToString::to_string).collect());
+        }
+        let findings = examine_stop(&facts, &[], "n3").into_iter();
+        let findings = findings.filter(|it| it.check == "clusters");
+        Vec::from_iter(findings.map(|it| format!("{:?}: {}", it.outcome, it.message)))
+    };
+    let (none, api): (&[&str], &[&str]) = (&[], &["default/api"]);
+    assert_eq!(
+        stop_n3([Some(api), Some(api), None]),
+        ["Failure: Cluster/api has its last healthy endpoint on n3's machine"]
+    );
+    assert_eq!(
+        stop_n3([Some(none), Some(none), Some(api)]),
+        ["Ok: no Cluster in use depends on n3's machine"]
+    );
+    assert_eq!(
+        stop_n3([Some(none), None, None]),
+        ["Ok: no Cluster in use depends on n3's machine (checked on 1 of 2 other nodes)"],
+        "a node of 0.6 must not block the upgrade"
+    );
+}

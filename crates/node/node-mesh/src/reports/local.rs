@@ -6,6 +6,7 @@ use bytes::Bytes;
 use mesh_health::Reports;
 use mesh_report::report::{Report, ReportRequest};
 use node_base::blocking;
+use node_base::net::routes::machine_addresses;
 use node_base::state::active_config::ActiveConfig;
 use node_base::state::event_log::EventLog;
 use parking_lot::{Mutex, MutexGuard};
@@ -101,6 +102,16 @@ impl LocalReports {
         if request.endpoints {
             let verdicts = self.verdicts.borrow().clone();
             report.endpoints = proxy.endpoints(request, &verdicts);
+        }
+        if request.machine {
+            report.machine = machine_addresses();
+            report.machine.retain(|it| !it.is_loopback());
+        }
+        if let Some(mut machine) = request.stopping_machine.clone() {
+            // An address that both machines have, such as that of Docker's bridge, leads to this one.
+            let own = machine_addresses();
+            machine.retain(|it| !own.contains(it));
+            report.stranded_clusters = Some(proxy.stranded_clusters(&machine));
         }
         if let Some(query) = &request.failures {
             report.failures = proxy.failures(query);

@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 
 use control_api::v1;
 use mesh_report::doctor::{Examination, Facts, examine, examine_stop};
+use mesh_report::report::ReportRequest;
 use mesh_report::view::{Doctor, Origin, Outcome, ViewError, Xds};
+use model::NodeName;
 use node_config::{boundary, migration};
-use node_mesh::reports::Fetched;
+use node_mesh::reports::{Fetched, Reporters};
 use proxy_syntax::Diagnostic;
 
 use crate::views::cache::Cached;
@@ -84,20 +86,60 @@ impl Examiner {
     }
 }
 
+/// With the parameter `can_stop`, asks that node for its machine's addresses, and then the other
+/// nodes for the clusters that depend on them.
+pub(super) async fn fetch_stranded(
+    reporters: &Reporters,
+    context: &Context,
+    parameters: &Parameters,
+) -> Fetched {
+    let (name, nodes) = (parameters.text("can_stop"), &context.status.nodes);
+    let (stopping, others): (Vec<&v1::NodeStatus>, Vec<_>) =
+        nodes.iter().partition(|it| name == Some(it.name.as_str()));
+    if stopping.is_empty() {
+        return Fetched::default();
+    }
+    let request = ReportRequest {
+        machine: true,
+        ..ReportRequest::default()
+    };
+    let own = reporters.named(&names(&stopping), &request).await;
+    let mut machine = Vec::from_iter(own.reports.into_values().flat_map(|it| it.machine));
+    // Behind a NAT no interface has this address, and a node of 0.6 reports no other.
+    let advertised = stopping.iter().filter_map(|it| it.addresses.as_ref());
+    let advertised = advertised.filter_map(|it| it.gossip.parse::<SocketAddr>().ok());
+    machine.extend(advertised.map(|it| it.ip()));
+    let request = ReportRequest {
+        stopping_machine: Some(machine),
+        ..ReportRequest::default()
+    };
+    reporters.named(&names(&others), &request).await
+}
+
+fn names(nodes: &[&v1::NodeStatus]) -> Vec<NodeName> {
+    nodes.iter().filter_map(|it| it.name.parse().ok()).collect()
+}
+
 pub(super) fn build(
     sources: &ViewSources,
     measured: &Measurements,
+    stranded: &Fetched,
     xds: Xds,
     parameters: &Parameters,
 ) -> Doctor {
     // Not the query's context, which is older than the measurements.
     let context = Context::new(sources);
-    let facts = Facts {
+    let mut facts = Facts {
         is_migration_pending: context.image.as_ref().is_some_and(migration::is_pending),
         uncovered_domains: survey::uncovered_domains(&context),
         boundary_errors: Vec::from_iter(boundary_errors(&context).iter().map(survey::diagnosed)),
         ..survey::facts(sources, &context, measured, xds)
     };
+    for node in &mut facts.nodes {
+        let name = node.name.parse::<NodeName>().ok();
+        let report = name.and_then(|it| stranded.reports.get(&it));
+        node.stranded_clusters = report.and_then(|it| it.stranded_clusters.clone());
+    }
     let stopping = parameters.text("can_stop");
     let Examination { findings, problems } = match stopping {
         Some(name) => Examination {

@@ -277,14 +277,29 @@ impl Query {
         let (sources, started) = (&shared.sources, tokio::time::Instant::now());
         let measure =
             || Box::pin((shared.doctor).measure(sources, &self.context, &self.parameters));
-        let (measured, xds) = tokio::join!(measure(), Box::pin(self.xds(usize::MAX)));
+        let stranded = Box::pin(doctor::fetch_stranded(
+            &sources.reporters,
+            &self.context,
+            &self.parameters,
+        ));
+        let (measured, stranded, xds) =
+            tokio::join!(measure(), stranded, Box::pin(self.xds(usize::MAX)));
         let mut measured = measured?;
         if self.parameters.text("can_stop").is_none()
             && confirmation::wait_if_needed(sources, &measured, started).await
         {
             measured = measure().await?;
         }
-        (self.build(move |_, it| Ok(doctor::build(&shared.sources, &measured, xds, it)))).await
+        (self.build(move |_, it| {
+            Ok(doctor::build(
+                &shared.sources,
+                &measured,
+                &stranded,
+                xds,
+                it,
+            ))
+        }))
+        .await
     }
 
     /// Not cached, because only the servers are asked, and a dry run should appear at once.

@@ -13,6 +13,7 @@ mod outlier;
 mod report;
 mod routes;
 mod spans;
+mod stranded;
 mod symptoms;
 mod tls;
 mod udp;

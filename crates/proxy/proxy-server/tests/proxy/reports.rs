@@ -236,3 +236,33 @@ async fn an_ejected_endpoint_is_notable_and_not_available() {
     assert_eq!(notable.ejection.as_ref().unwrap().reason, "consecutive_5xx");
     assert!(metrics.availability(&["default/none".into()]).is_empty());
 }
+
+#[tokio::test]
+async fn a_cluster_is_stranded_only_if_it_is_used_and_has_no_working_endpoint_elsewhere() {
+    let (good, spare) = (Backend::with_body("hi").await, fresh_address());
+    let (here, elsewhere) = (good.address.ip(), spare.ip());
+    let unused = format!(
+        "---\nkind: Cluster\nname: unused\nendpoints: ['{}']",
+        good.address
+    );
+    let mut proxy = TestProxy::start(&config("", &unused, &[good.address])).await;
+    let metrics = proxy.server.metrics();
+    eventually("the only endpoint is needed", || {
+        metrics.stranded_clusters(&[here]) == ["default/web"]
+    })
+    .await;
+    assert!(metrics.stranded_clusters(&[elsewhere]).is_empty());
+
+    proxy
+        .apply(&config("", &unused, &[good.address, spare]))
+        .await;
+    eventually("a second machine suffices", || {
+        metrics.stranded_clusters(&[here]).is_empty()
+    })
+    .await;
+    // Once a connection to the second one has been refused, it no longer counts.
+    while metrics.stranded_clusters(&[here]).is_empty() {
+        proxy.get("/").await;
+    }
+    assert!(metrics.stranded_clusters(&[elsewhere]).is_empty());
+}

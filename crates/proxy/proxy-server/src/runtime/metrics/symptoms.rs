@@ -6,14 +6,15 @@ use std::sync::Arc;
 use mesh_report::report::{
     Availability, EndpointState, FailureQuery, FlowErrors, Health, Symptoms,
 };
-use proxy_config::compiled::{CompiledConfig, Protocol, Split};
+use proxy_config::compiled::{CompiledConfig, Protocol, Split, is_service_domain};
+use proxy_config::{Authority, Domain};
 
 use super::ProxyMetrics;
 use super::endpoints::EndpointEvidence;
 use crate::cluster::EndpointSet;
 
 /// The most clusters and certificates that are listed.
-const LISTED_MAX: usize = 200;
+pub(super) const LISTED_MAX: usize = 200;
 /// The most endpoints that are listed for one cluster.
 const ENDPOINTS_LISTED_MAX: usize = 5;
 
@@ -103,6 +104,26 @@ impl ProxyMetrics {
         let counts = self.spans.counts();
         counts.failed + counts.dropped
     }
+}
+
+/// The keys of the clusters that listeners, filters or the routes of calls between services need.
+pub(super) fn used_clusters(config: &CompiledConfig) -> BTreeSet<&str> {
+    let hosts = config.virtual_hosts.values();
+    let hosts = hosts.filter(|it| it.domains().iter().any(names_service));
+    let routes = hosts.flat_map(|it| it.routes());
+    let splits = routes.filter_map(|(_, route)| route.action.split());
+    let targets = splits.flat_map(|it| &it.targets).map(|it| &it.cluster);
+    // Every Service has a route to itself, which shows no use.
+    let targets = targets.filter(|it| it.service.is_none());
+    let called = config.filters.iter().flat_map(|it| it.kind.clusters());
+    let called = called.filter_map(|name| config.clusters.get(name));
+    let mut used = routed_clusters(config);
+    used.extend(targets.chain(called).map(|it| &*it.key));
+    used
+}
+
+fn names_service(authority: &Authority) -> bool {
+    matches!(&authority.domain, Domain::Exact(host) if is_service_domain(host))
 }
 
 /// The keys of the clusters to which the listeners send their clients' traffic.
