@@ -30,8 +30,8 @@ fn finding<'a>(doctor: &'a Value, check: &str) -> &'a Value {
 /// Each node's own address stands for its machine.
 fn doctor_follows_the_endpoints_of_a_cluster(mesh: &Mesh) {
     let node = &mesh.nodes[1];
-    let first = Upstream::start("first", node.address(0));
-    let second = Upstream::start("second", (mesh.subnet.ip(102), 0));
+    let mut first = Upstream::start("first", node.address(0));
+    let mut second = Upstream::start("second", (mesh.subnet.ip(102), 0));
     let apply = |endpoints: String| {
         mesh.apply(&format!(
             "{{kind: Cluster, name: last, endpoints: [{endpoints}], \
@@ -48,6 +48,18 @@ fn doctor_follows_the_endpoints_of_a_cluster(mesh: &Mesh) {
     });
     apply(format!("'{}', '{}'", first.address, second.address));
     until("another machine has one", || can_stop().code == 0);
+
+    first.die();
+    second.die();
+    until("only the dead Cluster with a route is a failure", || {
+        let output = mesh.skein(&["doctor", "-o", "json"]);
+        let doctor = output.json();
+        let has = |subject: &str, outcome: &str| {
+            let mut findings = doctor["findings"].as_array().unwrap().iter();
+            findings.any(|it| it["subject"] == subject && it["outcome"] == outcome)
+        };
+        output.code == 1 && has("Cluster/last", "failure") && has("Cluster/checked", "warning")
+    });
 }
 
 #[test]

@@ -15,9 +15,9 @@ const OUTCOME_WIDTH: usize = 4;
 /// Check the quorum, nodes, traffic, disks, backups and certificates
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-It exits with 1 if a check fails, and with 0 if there are only warnings, as for an application that
-fails. It needs no quorum. Links are measured from the server that responds; choose it with
---endpoints.
+It exits with 1 if a check fails, as when a Cluster in use has no healthy endpoint. It exits with 0
+if there are only warnings, as when some requests fail. It needs no quorum. Links are measured from
+the server that responds; choose it with --endpoints.
 
 Examples:
   skein doctor

@@ -227,6 +227,7 @@ impl Scope {
         let clusters = (symptoms.clusters.iter()).filter(|(name, _)| self.owns(name));
         let down = (symptoms.down_endpoints.iter()).filter(|(name, _)| self.owns(name));
         let stopped = (symptoms.stopped_services.iter()).filter(|it| self.owns(it));
+        let outages = symptoms.outages.iter().filter(|it| self.owns(it));
         let unusable = symptoms.unusable_certificates.iter();
         let unusable = unusable.filter(|(resource, _)| self.owns_resource(resource));
         let filters = (symptoms.failed_filters.iter()).filter(|it| self.owns_resource(it));
@@ -235,6 +236,7 @@ impl Scope {
             clusters: BTreeMap::from_iter(clusters.map(|(name, it)| (name.clone(), *it))),
             down_endpoints: BTreeMap::from_iter(down.map(|(name, it)| (name.clone(), it.clone()))),
             stopped_services: stopped.cloned().collect(),
+            outages: outages.cloned().collect(),
             unusable_certificates: unusable.cloned().collect(),
             failed_filters: filters.cloned().collect(),
             ..Symptoms::default()

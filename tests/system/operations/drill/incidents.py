@@ -93,7 +93,7 @@ def taken_port(bed: Testbed) -> Batch:
 
 
 def dead_service(bed: Testbed) -> Batch:
-    """Apart from the other applications, because it is the one whose failure already failed the doctor in 0.4."""
+    """Apart from the other applications, because the doctor must fail for it alone."""
     fault = faults.killed(bed.backends["web"])
     incident = Incident("a Service's only instance dies", "no-healthy-endpoint", "Service/web", fault)
     return Batch("a dead Service", [incident], bed.mesh.servers)

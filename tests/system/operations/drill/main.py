@@ -12,6 +12,7 @@ incident. The other runs the sample files as they are. The drill continues after
 """
 
 import argparse
+import json
 import math
 import re
 import time
@@ -75,8 +76,16 @@ class Drill:
     def check_applications(self) -> None:
         bed, judge = self.bed, self.judge
         with judge.during(incidents.applications(bed)):
-            with judge.expecting("doctor exits with 0 while applications fail"):
-                bed.n1.skein("doctor", "--timeout=30s")
+            with judge.expecting("doctor fails for a dead Cluster with a route, and only warns of an unused one"):
+                done = bed.n1.host.attempt(
+                    bed.n1.program, "doctor", "-o", "json", "--timeout=30s", *bed.n1.connection_flags()
+                )
+                check_equal("the exit code", done.returncode, 1)
+                findings = json.loads(done.stdout)["findings"]
+                check_equal("the checks", {it["check"] for it in findings if it["outcome"] == "failure"}, {"traffic"})
+                outcomes = {it["subject"]: it["outcome"] for it in findings}
+                check_equal("the used Cluster", outcomes.get("Cluster/probed"), "failure")
+                check_equal("the unused Cluster", outcomes.get("Cluster/team/billing"), "warning")
             with judge.expecting("every server can stop while applications fail"):
                 for node in bed.mesh.servers:
                     bed.n1.skein("doctor", f"--can-stop={node.name}", "--timeout=30s")

@@ -16,6 +16,8 @@ const NODES_MAX: usize = 100;
 const NAMED_NODES_MAX: usize = 3;
 /// A change is suspected if a problem begins within this time.
 const SUSPECTED_MS: u64 = 10 * 60 * 1000;
+/// The same for a problem that probes have found. They do not wait for traffic.
+const PROBED_SUSPECTED_MS: u64 = 60 * 1000;
 
 /// A finding, with what its problem needs.
 #[derive(Debug, Default)]
@@ -25,6 +27,8 @@ pub(super) struct Found {
     pub(super) nodes: Vec<String>,
     /// The resources, besides the subject, whose change could cause it.
     pub(super) related: Vec<String>,
+    /// Whether failing probes account for it. No change of a related resource causes those.
+    pub(super) is_probed: bool,
     pub(super) graph_node: Option<String>,
     /// The command to run next, if that of its code would not show the cause.
     pub(super) command: Option<String>,
@@ -187,19 +191,6 @@ fn problem(code: Code, subject: &str, found: &[&Found], facts: &Facts) -> Option
         (Some(_), _) => format!("nodes {}: {cause}", name_nodes(&nodes)),
     };
     nodes.truncate(NODES_MAX);
-    let is_related = |resource: &str| {
-        resource == subject
-            || found
-                .iter()
-                .flat_map(|it| &it.related)
-                .any(|it| it == resource)
-    };
-    let mut changes = facts
-        .changes
-        .iter()
-        .filter(|it| (since_ms.checked_sub(it.time_ms)).is_some_and(|delay| delay <= SUSPECTED_MS));
-    let change = changes
-        .find(|it| (it.changes.iter()).any(|it| is_related(&resource_subject(&it.resource))));
     // A command that runs on a machine needs a node's name.
     let server = (worst.finding.node.as_deref()).filter(|_| subject == "store");
     Some(Problem {
@@ -212,13 +203,39 @@ fn problem(code: Code, subject: &str, found: &[&Found], facts: &Facts) -> Option
         message,
         remedy: worst.finding.remedy.clone().unwrap_or_default(),
         command: (worst.command.clone()).unwrap_or_else(|| code.command(server.unwrap_or(subject))),
-        change: change.map(|it| Change {
-            version: it.version,
-            time_ms: it.time_ms,
-            author: it.author.clone(),
-            message: it.message.clone(),
-        }),
+        change: suspected_change(subject, since_ms, found, facts),
         graph_node: found.iter().find_map(|it| it.graph_node.clone()),
+    })
+}
+
+/// The newest change that was made shortly before the problem began, and that could cause it.
+fn suspected_change(
+    subject: &str,
+    since_ms: u64,
+    found: &[&Found],
+    facts: &Facts,
+) -> Option<Change> {
+    let unprobed = || found.iter().filter(|it| !it.is_probed);
+    let is_related = |resource: &str| {
+        resource == subject
+            || unprobed()
+                .flat_map(|it| &it.related)
+                .any(|it| it == resource)
+    };
+    let delay_max = unprobed()
+        .next()
+        .map_or(PROBED_SUSPECTED_MS, |_| SUSPECTED_MS);
+    let mut changes = facts
+        .changes
+        .iter()
+        .filter(|it| (since_ms.checked_sub(it.time_ms)).is_some_and(|delay| delay <= delay_max));
+    let change = changes
+        .find(|it| (it.changes.iter()).any(|it| is_related(&resource_subject(&it.resource))))?;
+    Some(Change {
+        version: change.version,
+        time_ms: change.time_ms,
+        author: change.author.clone(),
+        message: change.message.clone(),
     })
 }
 

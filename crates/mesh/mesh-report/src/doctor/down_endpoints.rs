@@ -41,11 +41,15 @@ impl<'a> DownEndpoints<'a> {
         Some(causes.rows().first()?.code)
     }
 
+    /// Whether that cause is the result of a probe.
+    pub(super) fn is_probed(&self) -> bool {
+        (self.0.first()).is_some_and(|(_, causes)| causes.has_probes())
+    }
+
     /// The remedy for that `cause`. A status alone would not show that only the probe may get it.
     pub(super) fn remedy(&self, cause: Cause) -> &'static str {
-        let is_probed = (self.0.first()).is_some_and(|(_, causes)| causes.has_probes());
         match cause {
-            Cause::Status(_) if is_probed => PROBE_STATUS_REMEDY,
+            Cause::Status(_) if self.is_probed() => PROBE_STATUS_REMEDY,
             _ => cause.remedy(),
         }
     }

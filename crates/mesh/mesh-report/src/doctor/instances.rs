@@ -22,7 +22,6 @@ pub(super) fn check(facts: &Facts) -> Check {
         let cause = failed.and_then(|it| it.report.cause);
         let remedy = cause.map_or("check the application and its probe", Cause::remedy);
         let remedy = format!("{remedy}; see `skein services {name}`");
-        // Unlike other failures of applications, because scripts for 0.4 rely on the exit code.
         let found = check.add(
             Code::NoHealthyEndpoint,
             Outcome::Failure,
@@ -59,7 +58,7 @@ pub(super) fn is_restarting(service: &ServiceInstances) -> bool {
 }
 
 /// A healthy worker serves no calls, so workers count only if no instance listens.
-fn is_down(service: &ServiceInstances) -> bool {
+pub(super) fn is_down(service: &ServiceInstances) -> bool {
     if service.instances.is_empty() && service.probes.is_empty() {
         let holders = service.holders.as_deref().unwrap_or_default();
         return !holders.is_empty() && holders.iter().all(|it| !it.report.is_healthy);

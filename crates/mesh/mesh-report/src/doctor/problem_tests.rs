@@ -38,13 +38,13 @@ fn listed(facts: &Facts) -> Vec<String> {
 }
 
 #[test]
-fn a_dead_cluster_is_one_error_on_any_number_of_nodes_and_the_doctor_only_warns() {
+fn a_dead_cluster_is_one_error_on_any_number_of_nodes_and_fails_the_doctor() {
     let facts = with_flows(&[flow("api", &[(9, 9); 3]), flow("web", &[(9, 0); 3])]);
     assert_eq!(listed(&facts), ["no-healthy-endpoint Cluster/api"]);
     let Examination { findings, problems } = examine(&facts);
     assert_eq!(
         findings.iter().map(|it| it.outcome).max(),
-        Some(Outcome::Warning)
+        Some(Outcome::Failure)
     );
     assert_eq!(
         (problems[0].severity, problems[0].nodes.len()),
@@ -238,6 +238,67 @@ fn only_a_change_of_the_subject_just_before_is_named() {
     assert!(named("Cluster/default/api", 990_000) && named("VirtualHost/default/shop", 990_000));
     assert!(!named("Cluster/team/api", 990_000));
     assert!(!named("Cluster/default/api", 1_000_001) && !named("Cluster/default/api", 1_000));
+}
+
+/// On n2, the probe of the first of two endpoints of the Cluster `api` is refused.
+fn with_failing_probe(flows: &[FlowErrors], healthy: u32) -> Facts {
+    let mut facts = with_flows(flows);
+    let counts = Availability {
+        endpoints: 2,
+        healthy,
+        ejected: 0,
+    };
+    let endpoint = crate::report::EndpointState {
+        probe_cause: Some(crate::cause::Cause::ConnectionRefused),
+        ..Default::default()
+    };
+    let of_n2 = facts.nodes[1].symptoms.get_or_insert_default();
+    of_n2.clusters.insert("default/api".to_owned(), counts);
+    (of_n2.down_endpoints).insert("default/api".to_owned(), vec![endpoint]);
+    facts
+}
+
+#[test]
+fn an_idle_cluster_fails_the_doctor_only_if_it_is_used_and_has_no_healthy_endpoint() {
+    assert_eq!(
+        worst_outcome(&with_failing_probe(&[], 1)),
+        Some(Outcome::Warning)
+    );
+    let mut facts = with_failing_probe(&[], 0);
+    assert_eq!(worst_outcome(&facts), Some(Outcome::Warning));
+    let unused = examine(&facts).problems;
+    let of_n2 = facts.nodes[1].symptoms.get_or_insert_default();
+    of_n2.outages.insert("default/api".to_owned());
+    assert_eq!(worst_outcome(&facts), Some(Outcome::Failure));
+    assert_eq!(examine(&facts).problems, unused, "alerts see no difference");
+    let findings = examine_stop(&facts, &[], "n3");
+    assert!(findings.iter().all(|it| it.outcome == Outcome::Ok));
+    let partial = with_flows(&[flow("api", &[(50, 4); 20])]);
+    assert_eq!(worst_outcome(&partial), Some(Outcome::Warning));
+}
+
+#[test]
+fn failing_probes_are_blamed_only_on_a_change_of_the_cluster_in_the_minute_before() {
+    let named = |resource: &str, delay_ms: u64, healthy| {
+        let mut facts = with_failing_probe(&[flow("api", &[(10, 10)])], healthy);
+        facts.time_ms = 1_000_000;
+        facts.changes.push(VersionSummary {
+            time_ms: facts.time_ms - delay_ms,
+            changes: vec![ResourceChange {
+                resource: resource.to_owned(),
+                ..ResourceChange::default()
+            }],
+            ..VersionSummary::default()
+        });
+        examine(&facts).problems[0].change.is_some()
+    };
+    let (cluster, host) = ("Cluster/default/api", "VirtualHost/default/shop");
+    assert!(named(cluster, 60_000, 0));
+    assert!(!named(cluster, 60_001, 0) && !named(host, 1_000, 0));
+    assert!(
+        named(host, 300_000, 1),
+        "requests fail at a healthy endpoint"
+    );
 }
 
 #[test]

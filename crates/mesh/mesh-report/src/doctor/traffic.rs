@@ -6,16 +6,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::check::{Check, name_nodes};
+use super::check::{Check, failure_if, name_nodes};
 use super::down_endpoints::DownEndpoints;
 use super::error_rate::Series;
 use super::facts::Facts;
-use super::instances::is_restarting;
+use super::instances::{is_down, is_restarting};
 use crate::cause::Cause;
 use crate::merge::ERRORS_MIN;
 use crate::problem::{Code, resource_subject};
 use crate::report::{FlowErrors, Symptoms};
-use crate::view::Outcome;
+use crate::view::ServiceInstances;
 
 /// A cluster is down after this many errors in a row, and until fewer than this share fail.
 const DOWN_ERRORS: u64 = 10;
@@ -49,6 +49,25 @@ impl Seen {
             None => self.last_error.take().or_else(|| down.describe()),
         };
         self.cause.extend(details.map(|it| format!(": {it}")));
+    }
+
+    /// Whether it takes away something that the node needs. A node of 0.6 shows that only by its
+    /// failed requests.
+    fn is_outage(&self, symptoms: &Symptoms) -> bool {
+        self.code == Code::NoHealthyEndpoint
+            && !(self.related.is_empty() && self.clusters.is_disjoint(&symptoms.outages))
+    }
+
+    /// Whether failing probes account for the whole problem.
+    fn is_probed(&self, facts: &Facts) -> bool {
+        let has_none_healthy = |cluster: &String| {
+            let mut counts = facts
+                .symptoms()
+                .filter_map(|(_, it)| it.clusters.get(cluster));
+            counts.any(|it| it.endpoints > 0 && it.healthy == 0)
+        };
+        (self.code == Code::EndpointsDown || self.clusters.iter().any(has_none_healthy))
+            && DownEndpoints::of(&self.clusters, facts).is_probed()
     }
 
     /// Whether it is a Service whose instances all count as healthy, so that only its failed
@@ -95,15 +114,16 @@ impl<'a> Withdrawal<'a> {
 pub(super) fn check(facts: &Facts) -> Check {
     let mut check = Check::new("traffic");
     let mut all: BTreeMap<(Code, String), (Seen, Vec<String>)> = BTreeMap::new();
-    let restarting = facts.services.iter().filter(|it| is_restarting(it));
-    let restarting = restarting.map(|it| resource_subject(&format!("Service/{}", it.name)));
-    let restarting = BTreeSet::from_iter(restarting);
+    let (restarting, mut outages) = (services(facts, is_restarting), BTreeSet::new());
     for (node, symptoms) in facts.symptoms() {
         for mut seen in judge(symptoms, facts) {
             let subject = resource_subject(&seen.resource);
             // A restart takes an instance away on purpose, so only failed requests count.
             if seen.related.is_empty() && restarting.contains(&subject) {
                 continue;
+            }
+            if seen.is_outage(symptoms) && !restarting.contains(&subject) {
+                outages.insert((seen.code, subject.clone()));
             }
             let key = (seen.code, subject);
             let clusters = std::mem::take(&mut seen.clusters);
@@ -112,6 +132,9 @@ pub(super) fn check(facts: &Facts) -> Check {
             nodes.push(node.name.clone());
         }
     }
+    // The check of instances fails for these, and its cause is the more precise one.
+    let down_services = services(facts, is_down);
+    outages.retain(|(_, subject)| !down_services.contains(subject));
     let examined = facts.symptoms().count();
     let down = all.keys().filter(|it| it.0 == Code::NoHealthyEndpoint);
     for subject in Vec::from_iter(down.map(|it| it.1.clone())) {
@@ -126,13 +149,30 @@ pub(super) fn check(facts: &Facts) -> Check {
         }
         let command =
             (seen.is_healthy_service(facts)).then(|| Code::RequestsFailing.command(&subject));
+        let outcome = failure_if(outages.contains(&(code, subject.clone())));
         let found = check
-            .add(code, Outcome::Warning, None, message, seen.remedy)
+            .add(code, outcome, None, message, seen.remedy)
             .about(subject);
-        found.command = command;
+        (found.command, found.is_probed) = (command, seen.is_probed(facts));
         found.related = Vec::from_iter(seen.related.iter().map(|it| resource_subject(it)));
         (found.nodes, found.graph_node) = (nodes, graph_node(&seen.resource));
     }
+    add_dns_errors(&mut check, facts);
+    check.finish(match facts.nodes.len() {
+        nodes if examined < nodes => {
+            format!("nothing is failing (checked on {examined} of {nodes} nodes)")
+        }
+        _ => "nothing is failing".to_owned(),
+    })
+}
+
+/// The subjects of the Services that `select` accepts.
+fn services(facts: &Facts, select: fn(&ServiceInstances) -> bool) -> BTreeSet<String> {
+    let selected = facts.services.iter().filter(|it| select(it));
+    BTreeSet::from_iter(selected.map(|it| resource_subject(&format!("Service/{}", it.name))))
+}
+
+fn add_dns_errors(check: &mut Check, facts: &Facts) {
     for node in facts.live_nodes() {
         for (name, error) in &node.dns_errors {
             let (message, remedy) = (
@@ -145,12 +185,6 @@ pub(super) fn check(facts: &Facts) -> Check {
                 .about(name.split(':').next().unwrap_or(name));
         }
     }
-    check.finish(match facts.nodes.len() {
-        nodes if examined < nodes => {
-            format!("nothing is failing (checked on {examined} of {nodes} nodes)")
-        }
-        _ => "nothing is failing".to_owned(),
-    })
 }
 
 fn judge(symptoms: &Symptoms, facts: &Facts) -> Vec<Seen> {

@@ -211,8 +211,8 @@ impl Code {
         )
     }
 
-    /// Whether it is an error although `skein doctor` only warns. Scripts rely on the doctor's exit
-    /// code, which an application's failure or a check that 0.4 lacked must not change.
+    /// Whether it is an error even where `skein doctor` only warns. Scripts rely on the doctor's exit
+    /// code, which a share of failing requests or a check that 0.4 lacked must not change.
     pub(crate) fn is_error(self) -> bool {
         matches!(
             self,

@@ -33,6 +33,10 @@ pub struct Symptoms {
     /// of this node's listeners fail. 0.6 does not report them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub stopped_services: BTreeSet<String>,
+    /// Those of `clusters` without a healthy endpoint that this node's routes or filters use. 0.6
+    /// does not report them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub outages: BTreeSet<String>,
     /// The listeners and clusters whose new certificates cannot be loaded, with the errors.
     pub unusable_certificates: Vec<(String, String)>,
     /// The resources with a filter that failed to start.

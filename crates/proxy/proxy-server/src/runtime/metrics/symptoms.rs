@@ -64,6 +64,26 @@ impl ProxyMetrics {
         let clusters = BTreeMap::from_iter(clusters);
         down.retain(|key, states| clusters.contains_key(key) && !states.is_empty());
         stopped.retain(|key| clusters.contains_key(key));
+        let mut symptoms = Symptoms {
+            flows,
+            outages: self.outages(&clusters),
+            clusters,
+            down_endpoints: down,
+            stopped_services: stopped,
+            unusable_certificates: self.unusable_certificates(),
+            ..Symptoms::default()
+        };
+        if !symptoms.flows.is_empty() {
+            symptoms.explain_flows(&self.failures(&FailureQuery {
+                client_errors: false,
+                limit: usize::MAX,
+                ..FailureQuery::default()
+            }));
+        }
+        symptoms
+    }
+
+    fn unusable_certificates(&self) -> Vec<(String, String)> {
         let certificates = [
             ("Listener", self.certificates.listener_statuses()),
             ("Cluster", self.certificates.cluster_statuses()),
@@ -76,22 +96,19 @@ impl ProxyMetrics {
                 ))
             })
         });
-        let mut symptoms = Symptoms {
-            flows,
-            clusters,
-            down_endpoints: down,
-            stopped_services: stopped,
-            unusable_certificates: unusable.take(LISTED_MAX).collect(),
-            ..Symptoms::default()
-        };
-        if !symptoms.flows.is_empty() {
-            symptoms.explain_flows(&self.failures(&FailureQuery {
-                client_errors: false,
-                limit: usize::MAX,
-                ..FailureQuery::default()
-            }));
+        unusable.take(LISTED_MAX).collect()
+    }
+
+    /// Those of `clusters` that are in use and have no healthy endpoint.
+    fn outages(&self, clusters: &BTreeMap<String, Availability>) -> BTreeSet<String> {
+        let down = clusters.iter().filter(|(_, it)| it.healthy == 0);
+        let mut down = BTreeSet::from_iter(down.map(|(key, _)| key.clone()));
+        if !down.is_empty() {
+            let config = Arc::clone(&self.sources().config);
+            let used = used_clusters(&config);
+            down.retain(|key| used.contains(key.as_str()));
         }
-        symptoms
+        down
     }
 
     /// The access log lines that were dropped since the start.
