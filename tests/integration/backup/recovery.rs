@@ -124,7 +124,10 @@ fn an_interrupted_restore_is_detected_and_can_be_repeated() {
     let refused = later.nodes[0].run_to_exit().exits(1);
     assert!(refused.stderr.contains("UNFINISHED"), "{}", refused.stderr);
     let data = data.to_str().expect("UTF-8");
-    skein(&["snapshot", "restore", file, "--data-dir", data]).ok();
+    let report = skein(&["snapshot", "restore", file, "--data-dir", data])
+        .ok()
+        .stdout;
+    assert!(report.contains("--snapshot-dir"), "{report}");
     later.nodes[0].start();
     later.wait_formed();
     assert_eq!(rows(&later.nodes[0])["rows"], rows(&mesh.nodes[0])["rows"]);

@@ -2,8 +2,8 @@
 
 use model::reason::split_remedy;
 
-use super::check::{Check, failure_if};
-use super::facts::Facts;
+use super::check::{Check, failure_if, name_nodes};
+use super::facts::{Facts, NodeRole};
 use crate::problem::Code;
 use crate::view::Outcome;
 
@@ -146,14 +146,32 @@ pub(super) fn backups(facts: &Facts) -> Check {
     }
     if scheduled().next().is_none() {
         let message = format!("no server reports scheduled snapshots{}", facts.coverage());
-        let advice = "start a server with --snapshot-dir, unless you save snapshots yourself";
+        let advice = "start a server with --snapshot-dir, unless you save snapshots yourself; a \
+                      new or restored server does not get that setting from the mesh";
         check.advise(Outcome::Ok, None, message, advice);
+        return check;
     }
     let newest = scheduled().filter_map(|(_, it)| it.age_secs).min();
-    check.finish(format!(
+    let mut check = check.finish(format!(
         "the newest snapshot is {} old, and can be restored",
         duration(newest.unwrap_or(0))
-    ))
+    ));
+    add_unscheduled(&mut check, facts);
+    check
+}
+
+/// Names the servers that lack the schedule of the others. That may be intended, so it is no problem.
+fn add_unscheduled(check: &mut Check, facts: &Facts) {
+    let servers = facts
+        .checkups()
+        .filter(|(it, _)| it.role != NodeRole::Agent);
+    let unscheduled = servers.filter(|(_, it)| it.backup.is_none());
+    let names = Vec::from_iter(unscheduled.map(|(node, _)| node.name.clone()));
+    if !names.is_empty() {
+        let message = format!("no snapshots are scheduled on {}", name_nodes(&names));
+        let advice = "set --snapshot-dir there too, or backups stop when the others are replaced";
+        check.advise(Outcome::Ok, None, message, advice);
+    }
 }
 
 fn duration(seconds: u64) -> String {
@@ -161,5 +179,51 @@ fn duration(seconds: u64) -> String {
         0..120 => format!("{seconds} s"),
         120..7200 => format!("{} min", seconds / 60),
         _ => format!("{} h", seconds / 3600),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::doctor::NodeFacts;
+    use crate::report::{Backup, Checkup};
+
+    #[test]
+    fn a_server_without_the_schedule_of_the_others_gets_a_note() {
+        let node = |name: &str, role, is_scheduled: bool| NodeFacts {
+            name: name.to_owned(),
+            role,
+            checkup: Some(Checkup {
+                backup: is_scheduled.then(|| Backup {
+                    age_secs: Some(5),
+                    ..Backup::default()
+                }),
+                ..Checkup::default()
+            }),
+            ..NodeFacts::default()
+        };
+        let messages = |on_n1, on_n2| {
+            let facts = Facts {
+                nodes: vec![
+                    node("n1", NodeRole::Voter, on_n1),
+                    node("n2", NodeRole::Voter, on_n2),
+                    node("a1", NodeRole::Agent, false),
+                ],
+                ..Facts::default()
+            };
+            let findings = backups(&facts).into_findings();
+            assert!(findings.iter().all(|it| it.outcome == Outcome::Ok));
+            Vec::from_iter(findings.into_iter().map(|it| it.message))
+        };
+        let newest = "the newest snapshot is 5 s old, and can be restored";
+        assert_eq!(messages(true, true), [newest]);
+        assert_eq!(
+            messages(true, false),
+            [newest, "no snapshots are scheduled on n2"]
+        );
+        assert_eq!(
+            messages(false, false),
+            ["no server reports scheduled snapshots"]
+        );
     }
 }

@@ -66,6 +66,11 @@ impl Report for RestoreReport {
             writeln!(out, "The snapshot was saved during a roll-out: {notice}.")?;
         }
         self.write_losses(out)?;
+        writeln!(
+            out,
+            "The snapshot has no node settings: scheduled snapshots continue only on servers that \
+             have --snapshot-dir."
+        )?;
         self.write_next_steps(out)
     }
 }
