@@ -11,7 +11,8 @@ mod tolerance;
 pub use importing::change;
 pub use model::reason::VOTER_WARNING;
 pub use tolerance::{
-    LOST_LOG_WARNING, failure_tolerance, has_lost_log, is_working_voter, voter_problem,
+    LOST_LOG_WARNING, REMOVED_WARNING, failure_tolerance, has_lost_log, is_from_removed_server,
+    is_working_voter, voter_problem,
 };
 
 /// Declares a module with the generated messages, clients and servers of one package.

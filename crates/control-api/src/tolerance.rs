@@ -7,7 +7,21 @@ use crate::v1::{ConfigState, NodeStatus, Role, StatusResponse, VoterState};
 /// The subject of the warning of a server whose log was deleted or moved while it ran.
 pub const LOST_LOG_WARNING: &str = "lost log";
 
-/// Whether the node's store has stopped for that reason. Its state may exist only in its memory.
+/// The subject of the warning that a removed server has about itself. 0.6 does not report it.
+pub const REMOVED_WARNING: &str = "removed";
+
+/// Whether the responding server has no quorum because it has been removed.
+pub fn is_from_removed_server(status: &StatusResponse) -> bool {
+    let own = status
+        .nodes
+        .iter()
+        .filter(|it| it.name == status.answered_by);
+    own.flat_map(|it| &it.warnings)
+        .any(|it| it.about == REMOVED_WARNING)
+}
+
+/// Whether the node's store has stopped because its log is gone. Its state may exist only in its
+/// memory.
 pub fn has_lost_log(node: &NodeStatus) -> bool {
     node.warnings.iter().any(|it| it.about == LOST_LOG_WARNING)
 }

@@ -334,6 +334,12 @@ fn transfers_leadership_and_removes_the_leader() {
             error.contains("no longer a member")
         })
     });
+    for command in ["status", "doctor"] {
+        until("it blames its removal, and not the other servers", || {
+            let report = next.skein(&[command]).stdout;
+            report.contains("was removed from the mesh") && !report.contains("skein recover")
+        });
+    }
     mesh.nodes[via].skein(&["put", "still", "here"]).ok();
     let back = member(&mesh, via, &next.name);
     assert_eq!(back, None, "the member did not rejoin");

@@ -107,6 +107,8 @@ struct StatusReport {
     mesh_id: Option<MeshId>,
     leader: Option<String>,
     has_quorum: bool,
+    #[serde(skip)]
+    is_removed: bool,
     /// The cause and the remedies, if the voters are known.
     #[serde(skip)]
     quorum_loss: Option<String>,
@@ -281,6 +283,7 @@ impl StatusReport {
             voters: (!voters.is_empty()).then_some(voters.len()),
             failure_tolerance: control_api::failure_tolerance(&response, voters),
             quorum_loss: None,
+            is_removed: control_api::is_from_removed_server(&response),
             mesh_id: (response.mesh_id != 0).then_some(MeshId(response.mesh_id)),
             leader: present(response.leader),
             has_quorum: response.has_quorum,
@@ -348,7 +351,11 @@ impl StatusReport {
         }
         out.state_line(
             &start,
-            "NO QUORUM",
+            if self.is_removed {
+                "REMOVED"
+            } else {
+                "NO QUORUM"
+            },
             " (reads and writes fail; the proxy keeps serving)",
         )
     }

@@ -29,6 +29,8 @@ pub struct QuorumLoss {
     reporter: String,
     /// Whether one of those has a quorum.
     is_quorum_elsewhere: bool,
+    /// Whether `reporter` was removed from the mesh, and so knows nothing about the voters.
+    is_removed: bool,
 }
 
 impl QuorumLoss {
@@ -47,6 +49,15 @@ impl QuorumLoss {
         loss.down.sort();
         loss.without_log.sort();
         loss
+    }
+
+    /// For a server that has no quorum because it was removed. A recovery there would fork the mesh.
+    pub fn of_removed(server: &str) -> Self {
+        Self {
+            reporter: server.to_owned(),
+            is_removed: true,
+            ..Self::default()
+        }
     }
 
     /// Records that `voter`, which `reporter` takes for down, has responded to a client.
@@ -79,14 +90,17 @@ impl QuorumLoss {
         format!("{self}, so reads and writes through {server} fail")
     }
 
-    /// Whether too many voters are down, cut off or without a log for an election to help.
+    /// Whether an election cannot help, as when too many voters are down, cut off or without a log.
     pub fn lacks_majority(&self) -> bool {
         let absent = self.down.len() + self.without_log.len() + self.cut_off.len();
-        absent > 0 && self.running <= absent
+        self.is_removed || (absent > 0 && self.running <= absent)
     }
 
     /// What brings the quorum back.
     pub fn remedy(&self) -> &'static str {
+        if self.is_removed {
+            return "use the remaining servers, and stop this one or join it again";
+        }
         if self.has_cut_off_voters() {
             return self.cut_off_remedy();
         }
@@ -136,6 +150,9 @@ impl QuorumLoss {
 
 impl fmt::Display for QuorumLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_removed {
+            return write!(f, "{} was removed from the mesh", self.reporter);
+        }
         let down = clause(&self.down, "is down", "are down");
         let lost = clause(
             &self.without_log,
@@ -249,6 +266,15 @@ mod tests {
             );
             assert_eq!(loss.lacks_majority(), lacked_majority);
         }
+    }
+
+    #[test]
+    fn a_removed_server_blames_no_voter_and_suggests_no_recovery() {
+        let mut loss = QuorumLoss::of_removed("m3");
+        loss.mark_cut_off("m3", "m1", true);
+        assert!(loss.lacks_majority() && !loss.has_cut_off_voters());
+        assert_eq!(loss.to_string(), "m3 was removed from the mesh");
+        assert!(!loss.notice().contains("recover"));
     }
 
     #[test]

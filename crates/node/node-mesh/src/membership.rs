@@ -23,6 +23,8 @@ use crate::membership::secure::Enrolled;
 pub struct MembershipStatus {
     /// Why the store cluster rejects this node: it was removed, or its new addresses were refused.
     pub error: Option<String>,
+    /// Whether that error is a removal.
+    pub is_removed: bool,
     /// The number of bootstrap promises saved since the start. Each must be gossiped.
     pub(crate) promises: u64,
     /// The store cluster has dropped this server, whose identity is still valid. It can return only

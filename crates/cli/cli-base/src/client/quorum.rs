@@ -88,6 +88,9 @@ pub async fn note_loss(servers: &dyn Servers, output: &mut Output<'_>) {
 
 /// `None` if the node that reported `status` has a quorum, or does not know the voters.
 pub fn loss_in(status: &StatusResponse) -> Option<QuorumLoss> {
+    if control_api::is_from_removed_server(status) {
+        return Some(QuorumLoss::of_removed(&status.answered_by));
+    }
     // A server without its log has no role any more.
     let votes = |node: &&NodeStatus| {
         matches!(node.role(), Role::Leader | Role::Follower | Role::Candidate)

@@ -89,8 +89,8 @@ impl Tone {
             | "renewing"
             | "unknown" => Self::Warning,
             "CUT OFF" | "DOWN" | "EJECTED" | "FAIL" | "FAILED" | "NACK" | "NO QUORUM"
-            | "NODE DOWN" | "REFUSED" | "UNHEALTHY" | "UNREACHABLE" | "aborted" | "expired"
-            | "failed" | "failing" | "reverted" | "revoked" => Self::Bad,
+            | "NODE DOWN" | "REFUSED" | "REMOVED" | "UNHEALTHY" | "UNREACHABLE" | "aborted"
+            | "expired" | "failed" | "failing" | "reverted" | "revoked" => Self::Bad,
             _ => Self::Plain,
         }
     }

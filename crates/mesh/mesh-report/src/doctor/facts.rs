@@ -31,6 +31,8 @@ pub struct Facts {
     pub is_rollout_stuck: bool,
     /// Whether the store accepts writes through the measuring node.
     pub has_quorum: bool,
+    /// Whether the measuring node has no quorum because it was removed from the mesh.
+    pub is_removed: bool,
     /// The number of voters.
     pub voters: usize,
     /// Set if the measuring node has founded an empty mesh at the address of another mesh's server.

@@ -29,6 +29,12 @@ pub(super) fn quorum(facts: &Facts) -> Check {
     let mut check = Check::new("quorum");
     let (voters, tolerance) = (facts.voters, facts.failure_tolerance());
     let from = &facts.measured_from;
+    if facts.is_removed {
+        // The mesh itself may well have a quorum, so this is no `no-quorum`.
+        let loss = QuorumLoss::of_removed(from);
+        check.advise(Outcome::Failure, None, loss.effect_on(from), loss.remedy());
+        return check;
+    }
     if !facts.mesh_has_quorum() {
         let loss = quorum_loss(facts);
         let message = loss.effect_on(from);

@@ -91,6 +91,14 @@ fn a_lost_quorum_names_the_voters_that_are_down_and_suggests_no_removal() {
     let cause = "no quorum: n2 and n3 are down, so reads and writes through n1 fail";
     assert!(findings.contains(cause), "{findings}");
     assert!(!findings.contains("remove"), "{findings}");
+    assert!(findings.contains("skein recover"), "{findings}");
+
+    facts.is_removed = true;
+    let findings = examine(&facts).findings;
+    assert!(findings[0].message.starts_with("n1 was removed"));
+    assert_eq!(findings[0].outcome, Outcome::Failure);
+    let findings = format!("{findings:?}");
+    assert!(!findings.contains("recover") && !findings.contains("no-quorum"));
 }
 
 #[test]

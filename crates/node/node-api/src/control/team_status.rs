@@ -3,7 +3,7 @@
 //! The listeners and errors of other namespaces keep their place under another name, so that a
 //! node's state still has its cause.
 
-use control_api::{LOST_LOG_WARNING, VOTER_WARNING, v1};
+use control_api::{LOST_LOG_WARNING, REMOVED_WARNING, VOTER_WARNING, v1};
 use mesh_report::scope::namespace_of;
 use mesh_report::sites;
 use model::reason::ConfigReason;
@@ -12,8 +12,9 @@ use model::reason::ConfigReason;
 const HIDDEN_NAME: &str = "_shared/hidden";
 const HIDDEN_ERROR: &str = "an error in another namespace (an administrator can see it)";
 /// The subjects of the warnings that quote no config.
-const NODE_WARNINGS: [&str; 6] = [
+const NODE_WARNINGS: [&str; 7] = [
     LOST_LOG_WARNING,
+    REMOVED_WARNING,
     VOTER_WARNING,
     sites::INBOUND,
     sites::SERVICE_PORT,

@@ -66,6 +66,7 @@ impl Membership {
                 Err(JoinError::Revoked(_)) => return self.store.retire(),
                 Err(JoinError::Removed(reason)) => {
                     tracing::error!(error = %reason, "removed from the mesh");
+                    self.status.send_modify(|status| status.is_removed = true);
                     self.set_error(Some(reason));
                     self.store.retire();
                     return;

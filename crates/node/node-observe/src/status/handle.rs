@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use control_api::{LOST_LOG_WARNING, v1};
+use control_api::{LOST_LOG_WARNING, REMOVED_WARNING, v1};
 use lifecycle::TaskFailure;
 use mesh_gossip::{Gossip, NodeMetadata, NodeState, Peers, RefusedResource, Warning};
 use mesh_report::voter::Evidence;
@@ -169,6 +169,7 @@ impl StatusHandle {
             now: Instant::now(),
         });
         self.warn_of_unreachable(&mut status);
+        self.warn_of_removal(&mut status);
         let voters: Vec<u64> = raft.voters.iter().map(|voter| voter.id.0).collect();
         MeshHealth {
             failure_tolerance: control_api::failure_tolerance(&status, &voters),
@@ -190,6 +191,22 @@ impl StatusHandle {
             if let Some(node) = named.find(|it| it.state() != v1::ConfigState::Down) {
                 node.warnings.push(v1::Warning { about, fault });
             }
+        }
+    }
+
+    /// To a removed server the other voters seem to be down, which must not pass for a lost quorum.
+    fn warn_of_removal(&self, status: &mut v1::StatusResponse) {
+        let info = &self.sources.info;
+        let is_removed = self.is_leaving() || self.sources.membership.borrow().is_removed;
+        if is_removed
+            && !status.has_quorum
+            && !info.is_agent()
+            && let Some(own) = status.nodes.iter_mut().find(|it| it.id == info.id.0)
+        {
+            own.warnings.push(v1::Warning {
+                about: REMOVED_WARNING.to_owned(),
+                fault: "its view of the other nodes is outdated".to_owned(),
+            });
         }
     }
 

@@ -128,6 +128,9 @@ fn quorum_loss(status: &v1::StatusResponse, raft: &RaftStatus) -> Option<String>
     if status.has_quorum {
         return None;
     }
+    if control_api::is_from_removed_server(status) {
+        return Some(QuorumLoss::of_removed(&status.answered_by).notice());
+    }
     let votes = |node: &&v1::NodeStatus| raft.voters.iter().any(|it| it.id.0 == node.id);
     let loss = QuorumLoss::new(status.nodes.iter().filter(votes).map(|voter| Voter {
         name: &voter.name,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use control_api::{LOST_LOG_WARNING, VOTER_WARNING, v1};
+use control_api::{LOST_LOG_WARNING, REMOVED_WARNING, VOTER_WARNING, v1};
 use mesh_report::doctor::{
     Facts, NodeFacts, NodeRole, Probe, Refusal, blocked_servers, mark_refusing_nodes_down,
     plan_dials,
@@ -36,8 +36,9 @@ const TIMELINE_SPAN: std::time::Duration = std::time::Duration::from_secs(60);
 /// The newest versions, among which the cause of a problem is looked for.
 pub(super) const VERSIONS_MAX: usize = 30;
 /// The warnings of a node's status that other facts cover.
-const COVERED_WARNINGS: [&str; 6] = [
+const COVERED_WARNINGS: [&str; 7] = [
     LOST_LOG_WARNING,
+    REMOVED_WARNING,
     VOTER_WARNING,
     sites::INBOUND,
     sites::SERVICE_PORT,
@@ -185,6 +186,7 @@ pub(super) fn facts(
             it.rollout.state == rollout::State::Paused || it.rollout.revert_error.is_some()
         }),
         has_quorum: status.has_quorum,
+        is_removed: control_api::is_from_removed_server(status),
         voters: context.raft.voters.len(),
         mistaken_founding: sources.status.mistaken_founding(),
         is_changing_voters: context.raft.joint,
