@@ -133,9 +133,7 @@ impl Group {
             is_latest(&state) && state.is_blamed != was_blamed,
         );
         self.history.was_awaited |= is_latest(&state) && state.running != state.offered;
-        if is_blamed && is_latest(&state) {
-            self.history.needs_old_secrets = state.needs_old_secrets;
-        }
+        self.history.needs_old_secrets |= is_latest(&state) && state.needs_old_secrets;
         let has_failed = member.set_state(state, now);
         if is_news {
             self.history.failure = member.failure().filter(|_| is_blamed).map(str::to_owned);
@@ -416,11 +414,14 @@ mod tests {
         group.distribute();
         let state = SettingsState {
             offered: Some("a".into()),
-            is_blamed: true,
-            needs_old_secrets: true,
             ..SettingsState::default()
         };
-        group.report(1, state, Instant::now());
+        let failed = SettingsState {
+            needs_old_secrets: true,
+            ..state.clone()
+        };
+        group.report(1, failed, Instant::now());
+        group.report(2, state, Instant::now());
         assert!(group.member(2).offer.borrow().history.needs_old_secrets);
         group.change("b", Audience::All);
         group.distribute();

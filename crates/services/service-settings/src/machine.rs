@@ -111,6 +111,13 @@ impl Machine {
             loaded.taken = taken;
         }
         let is_change = is_untried && !is_avoided && loaded.is_from_start;
+        let remedy = if is_change {
+            Remedy::Report
+        } else if loaded.source.is_rotated && loaded.is_from_start {
+            Remedy::Restart
+        } else {
+            Remedy::None
+        };
         let probation = Probation {
             is_induced: false,
             has_tried_offer: !is_avoided,
@@ -127,14 +134,7 @@ impl Machine {
             failure,
             release: Release::Current,
             is_release_proven: false,
-            stage: Stage::Trial(Trial {
-                since: now,
-                remedy: if is_change {
-                    Remedy::Report
-                } else {
-                    Remedy::None
-                },
-            }),
+            stage: Stage::Trial(Trial { since: now, remedy }),
             probation: loaded.is_from_start.then_some(probation),
             loaded,
             health: first_health(subject, now),

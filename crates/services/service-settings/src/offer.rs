@@ -97,7 +97,12 @@ impl Offer {
         let (old, new) = (&self.secret_sources, &later.secret_sources);
         let env = rotate(&self.env, &old.env, &later.env, &new.env);
         let files = rotate(&self.files, &old.files, &later.files, &new.files);
-        let equals = |it: &Self| it.env == env && it.files == files && it.rules == self.rules;
+        // Once it has worked, nothing returns to the replaced values.
+        let rules = |it: &Self| Rules {
+            is_final: true,
+            ..it.rules
+        };
+        let equals = |it: &Self| it.env == env && it.files == files && rules(it) == rules(self);
         if equals(self) || equals(later) {
             return None;
         }
@@ -109,11 +114,7 @@ impl Offer {
             // It may have kept some of its own values.
             secrets: None,
             is_rotated: true,
-            // Once it has worked, nothing returns to the replaced values.
-            rules: Rules {
-                is_final: true,
-                ..self.rules
-            },
+            rules: rules(self),
             ..self.clone()
         })
     }

@@ -100,6 +100,12 @@ impl<T> History<T> {
         self.limit_seen();
     }
 
+    /// Gives up a version of [`Self::insert_fall_back`], because it has failed too.
+    pub fn remove_fall_back(&mut self, version: Option<&str>) {
+        self.worked.retain(|it| it.0.version.as_deref() != version);
+        self.needs_old_secrets = true;
+    }
+
     fn limit_seen(&mut self) {
         let unused = self
             .seen

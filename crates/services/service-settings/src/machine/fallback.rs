@@ -266,8 +266,9 @@ impl Machine {
         // Without earlier Settings, a deploy can still undo its release.
         if !is_deployment || (!probation.keeps_version && earlier.is_some()) {
             offer = earlier?;
-            self.history.needs_old_secrets |= self.loaded.source.is_rotated;
-            self.history.needs_old_secrets &= !offer.is_rotated;
+            if self.loaded.source.is_rotated {
+                self.history.remove_fall_back(self.loaded.source.version());
+            }
             // A newer offer is not to blame for what the command has loaded.
             if self.has_offer() {
                 self.history.failure = Some(reason.to_owned());

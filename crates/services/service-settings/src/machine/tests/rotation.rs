@@ -82,8 +82,12 @@ impl Instance {
         Vec::from_iter(values.map(|it| String::from_utf8_lossy(&it.0).into_owned())).join(" ")
     }
 
-    /// The values of a new command. Of the versions that have worked, its node has only the first.
     fn values_of_new_command(&self) -> String {
+        self.new_command().values()
+    }
+
+    /// Of the versions that have worked, its node has only the first.
+    fn new_command(&self) -> Self {
         let history = &self.machine.history;
         let mut history = history.filter_map(|_| None::<Offer>);
         let first = version("good", 1, "old");
@@ -92,7 +96,7 @@ impl Instance {
             evidence: Evidence::Started,
         };
         history.record(proof, first);
-        Self::start(self.machine.offer.clone(), history).values()
+        Self::start(self.machine.offer.clone(), history)
     }
 }
 
@@ -172,4 +176,37 @@ fn the_old_value_returns_if_the_new_one_fails_with_the_earlier_settings_too() {
         instance.fail_with(version("bad", 1, "right"));
         assert_eq!(instance.values(), "good right");
     }
+}
+
+#[test]
+fn a_new_instance_that_stays_unhealthy_with_the_new_value_returns_to_the_old_one() {
+    let mut first = Instance::after_failed_change();
+    first.fail_with(version("bad", 1, "wrong"));
+    let mut instance = first.new_command();
+    assert_eq!(instance.values(), "good wrong");
+    assert_eq!(instance.wait(60), Some(Action::Restart));
+    instance.machine.start(instance.now);
+    assert_eq!(instance.values(), "good old");
+    assert!(instance.machine.state().needs_old_secrets);
+}
+
+#[test]
+fn a_value_that_has_failed_is_not_tried_again() {
+    let mut instance = Instance::after_failed_change();
+    for password in ["wrong", "worse"] {
+        instance.fail_with(version("bad", 1, password));
+        assert_eq!(instance.wait(60), Some(Action::Restart));
+        instance.machine.start(instance.now);
+        assert_eq!(instance.values(), "good old");
+        instance.pass();
+    }
+}
+
+#[test]
+fn a_fix_with_a_wrong_value_is_not_its_own_fall_back() {
+    let mut instance = Instance::after_failed_change();
+    instance.fail_with(version("bad", 1, "new"));
+    instance.pass();
+    instance.fail_with(version("good", 1, "wrong"));
+    assert_eq!(instance.values(), "good new");
 }
