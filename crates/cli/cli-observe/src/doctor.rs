@@ -22,7 +22,7 @@ the server that responds; choose it with --endpoints.
 Examples:
   skein doctor
   skein doctor --strict -o json
-  skein doctor --can-stop n2 && ssh n2 sudo systemctl restart skein")]
+  skein doctor --can-stop n2 && ssh n2 sudo systemctl reboot")]
 pub struct DoctorCommand {
     /// Exit with 1 on warnings too
     #[arg(long)]

@@ -96,8 +96,8 @@ impl Stop<'_> {
         for cluster in BTreeSet::from_iter(reports.iter().copied().flatten()) {
             let subject = resource_subject(&format!("Cluster/{cluster}"));
             let message = format!("{subject} has its last healthy endpoint on {name}'s machine");
-            let remedy = "add or repair an endpoint on another machine; see `skein endpoints`. A \
-                          restart of only the node does not stop the endpoint";
+            let remedy = "add or repair an endpoint on another machine; see `skein endpoints`; \
+                          if you restart only the node, the endpoint stays reachable";
             check.advise(Outcome::Failure, None, message, remedy);
         }
         let mut summary = format!("no Cluster in use depends on {name}'s machine");

@@ -68,8 +68,8 @@ impl Report for RestoreReport {
         self.write_losses(out)?;
         writeln!(
             out,
-            "The snapshot has no node settings: scheduled snapshots continue only on servers that \
-             have --snapshot-dir."
+            "A snapshot does not include the servers' flags. Scheduled snapshots continue only \
+             on servers that have --snapshot-dir."
         )?;
         self.write_next_steps(out)
     }
