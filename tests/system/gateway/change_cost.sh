@@ -5,6 +5,7 @@
 # needs: root cargo cc ip unshare openssl valgrind=apt:valgrind
 # takes: 40m
 # timeout: 120m
+# alone: it subtracts a node's idle work by the time that has passed, and a starved node does less of it
 #
 # $SKEIN is unoptimised, so this builds what `cargo install` would, unless $SKEIN_RELEASE_BINARY names such a build.
 set -euo pipefail
