@@ -347,7 +347,8 @@ fn a_failed_handshake_names_the_host() {
         });
         row["reason"].as_str().unwrap().to_owned()
     };
-    let expected = "no certificate for www.shop.test: no VirtualHost has this domain";
+    let expected =
+        "no certificate for www.shop.test: no VirtualHost on this Listener has this domain";
     assert_eq!(reason_of("www.shop.test"), expected);
     assert!(reason_of(&longest).len() < 300);
     assert!(!reason_of("shop.test").contains("VirtualHost"));

@@ -334,7 +334,7 @@ fn explain_tls_error(
     acceptor: &ServerContext,
     cause: &TlsError,
 ) -> fmt::Result {
-    const UNROUTED: &str = "no VirtualHost has this domain";
+    const UNROUTED: &str = "no VirtualHost on this Listener has this domain";
     let is_unrouted = |name: &str| {
         let host = format!("{name}:{}", listener.bind.port());
         (listener.router()).is_some_and(|router| router.virtual_host(&host).is_none())
