@@ -49,6 +49,7 @@ impl Review<'_> {
         all.extend(self.after.revocation_warnings_since(self.before));
         all.extend(self.after.detachment_warnings_since(self.before));
         all.extend(self.after.withdrawal_warnings_since(self.before));
+        all.extend(self.after.plain_text_warnings_since(self.before));
         let configs = [self.before.resources(), self.after.resources()];
         all.extend(
             Confinement::of(self.image, configs)

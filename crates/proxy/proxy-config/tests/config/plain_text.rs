@@ -111,3 +111,48 @@ fn only_a_new_and_unintended_login_in_plain_text_is_an_error() {
     }
     assert_eq!(errors(&[], &site("shop", "")), [""; 0]);
 }
+
+fn redirect_warnings(before: &[&str], change: &str) -> Vec<String> {
+    let before = (before.iter()).fold(set(LISTENERS), |all, it| with(&all, it));
+    let after = validate_config(&with(&before, change)).unwrap();
+    let warnings = after.plain_text_warnings_since(&validate_config(&before).unwrap());
+    warnings.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn a_new_redirect_warns_of_a_site_that_stays_in_plain_text() {
+    let plain = site("shop", "listeners: [http],");
+    let found = redirect_warnings(&[&plain], REDIRECTING);
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert!(found[0].contains("VirtualHost/shop"), "{found:?}");
+    assert!(found[0].contains("Listener/http does not"), "{found:?}");
+
+    let listener = REDIRECTING.replace("http, bind: ':80'", "other, bind: ':81'");
+    let added = [listener, site("shop", "listeners: [other],")].join("\n---\n");
+    assert_eq!(redirect_warnings(&[], &added).len(), 1);
+}
+
+#[test]
+fn a_redirect_does_not_warn_twice_or_of_a_site_with_https() {
+    let plain = site("shop", "listeners: [http],");
+    assert_eq!(redirect_warnings(&[REDIRECTING], &plain), [""; 0]);
+    let edited = REDIRECTING.replace("443", "8443");
+    assert_eq!(redirect_warnings(&[REDIRECTING, &plain], &edited), [""; 0]);
+
+    let secure = site("shop", "listeners: [https],").replace("name: shop", "name: secure");
+    for sites in [
+        site("shop", ""),
+        site("shop", "listeners: [http, https],"),
+        format!("{plain}\n---\n{secure}"),
+        plain.replace(
+            "respond: {status: 200}",
+            "redirect: {scheme: https, host: new.test}",
+        ),
+    ] {
+        assert_eq!(
+            redirect_warnings(&[&sites], REDIRECTING),
+            [""; 0],
+            "{sites}"
+        );
+    }
+}

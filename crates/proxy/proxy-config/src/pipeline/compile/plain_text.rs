@@ -1,4 +1,5 @@
-//! Refuses a site that would ask for credentials in plain text only because it names no listeners.
+//! Finds sites that are served in plain text by mistake: a login that names no listeners, and a site
+//! that a new `redirect_to_https` does not cover.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +9,55 @@ use super::Validated;
 use crate::kind::filter::{FilterSpec, LOGIN_TYPES};
 use crate::kind::listener::ListenerSpec;
 use crate::kind::resource::Resource;
-use crate::kind::virtual_host::service_hosts::is_service_host;
+use crate::kind::virtual_host::service_hosts::{domains, is_service_host};
 use crate::kind::{Kind, Spec};
 use crate::pipeline::set::ConfigSet;
+use crate::policy::redirect::Scheme;
+use crate::value::host::Domain;
 
 impl Validated {
+    /// A warning for each virtual host that stays in plain text, because it names a listener that
+    /// did not redirect to HTTPS in `older` and does now. Later changes do not repeat it.
+    pub fn plain_text_warnings_since(&self, older: &Self) -> Vec<Diagnostic> {
+        let (before, after) = (older.resources(), self.resources());
+        let redirecting = after.changed_since(before).filter(|id| {
+            id.kind == Kind::Listener
+                && after.redirects_to_https(&id.name)
+                && !before.redirects_to_https(&id.name)
+        });
+        let mut warnings = Vec::new();
+        for listener in redirecting {
+            let text = format!(
+                "it stays in plain text, because {listener} does not redirect a host that names \
+                 it; for HTTPS, name a Listener with `tls` instead"
+            );
+            let referrers = self.linked.referrers(&listener);
+            let resources = referrers.filter_map(|id| after.resource(id));
+            let hosts = resources.filter(|it| self.stays_in_plain_text(it));
+            warnings.extend(hosts.map(|it| it.diagnostic("listeners", &text)));
+        }
+        warnings
+    }
+
+    /// Whether `host` has a domain that is not served over TLS, and does not itself redirect to
+    /// HTTPS in its last route.
+    fn stays_in_plain_text(&self, host: &Resource) -> bool {
+        let Spec::VirtualHost(spec) = &host.spec else {
+            return false;
+        };
+        let redirect = spec.routes.last().and_then(|it| it.redirect.as_deref());
+        redirect.is_none_or(|it| it.scheme != Some(Scheme::Https))
+            && domains(host).iter().any(|it| !self.has_tls(&it.domain))
+    }
+
+    /// Whether a TLS listener serves any virtual host that lists `domain`.
+    fn has_tls(&self, domain: &Domain) -> bool {
+        let set = self.resources();
+        let claims = self.linked.index.hosts_with(domain.clone());
+        let mut hosts = claims.filter_map(|(_, id)| set.resource(id));
+        hosts.any(|it| tls_listener(set, it).is_some())
+    }
+
     /// An error for each virtual host that asks for credentials in plain text although it is served
     /// over TLS, unless it did so in `older`. Only admission checks this, so stored config still loads.
     pub(super) fn plain_text_logins_since(&self, older: &Self) -> Vec<Diagnostic> {
