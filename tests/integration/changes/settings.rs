@@ -154,6 +154,11 @@ fn bad_settings_stop_at_one_instance_of_an_agent_and_good_ones_reach_all() {
         "api: 2 of 2 instances run the settings",
     );
     expect_starts(&instances, ["", "crash new"]);
+
+    let deletion = ["config", "delete", "Settings", "api", "--wait"];
+    let deleted = mesh.skein(&deletion).ok();
+    has(&deleted.stdout, "the instances of api lose all");
+    has(&deleted.stderr, "2 of 2 instances run without settings");
 }
 
 #[test]

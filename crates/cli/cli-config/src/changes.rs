@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use cli_base::error::CommandError;
+use cli_base::error::{CommandError, DiagnosticLine};
 use cli_base::output::TextWriter;
 use control_api::v1;
 use line_diff::changed_lines;
@@ -222,6 +222,27 @@ impl Summary {
     }
 }
 
+/// A warning for each deleted Settings whose Service remains.
+pub(crate) fn deleted_settings_warnings(changes: &[Change]) -> Vec<DiagnosticLine> {
+    let deleted = || changes.iter().filter(|it| it.action == Action::Deleted);
+    let mut warnings = Vec::new();
+    for settings in deleted().filter(|it| it.kind == "Settings") {
+        let before = settings.versions::<Value>().next().unwrap_or_default();
+        let service = before["service"].as_str().unwrap_or(&settings.name);
+        let is_gone = deleted().any(|it| {
+            it.kind == "Service" && it.namespace == settings.namespace && it.name == service
+        });
+        if !is_gone {
+            let label = settings.label();
+            warnings.push(DiagnosticLine::from_text(format!(
+                "{label}: the instances of {service} lose all of these variables and files, and by \
+                 default restart without them; to restore them, apply the Settings again"
+            )));
+        }
+    }
+    warnings
+}
+
 fn is_zero(count: &usize) -> bool {
     *count == 0
 }
@@ -300,6 +321,27 @@ mod tests {
             diff_text(&change).starts_with("deleted    Cluster/team/api\n    - kind: Cluster\n")
         );
         assert_eq!(serde_json::to_value(&change).unwrap()["after"], json!(null));
+    }
+
+    #[test]
+    fn deleting_settings_gives_a_warning_unless_their_service_goes_too() {
+        let deletion = |kind: &str| {
+            let reference = v1::ResourceRef {
+                kind: kind.into(),
+                ..resource("default")
+            };
+            let json = r#"{"service":"api"}"#;
+            Change::between(reference, Some(json.as_bytes()), None).unwrap()
+        };
+        let warnings = deleted_settings_warnings(&[deletion("Cluster"), deletion("Settings")]);
+        assert_eq!(warnings.len(), 1);
+        let text = &warnings[0].text;
+        assert!(
+            text.starts_with("Settings/api: the instances of api lose"),
+            "{text}"
+        );
+        let both = [deletion("Service"), deletion("Settings")];
+        assert!(deleted_settings_warnings(&both).is_empty());
     }
 
     #[test]

@@ -91,7 +91,12 @@ impl InstanceWait<'_> {
             let (current, all) = (progress.current, progress.all);
             if all > 0 && (Some(current) > most || verdict == Verdict::Done) {
                 (most, advanced_at) = (Some(current), Instant::now());
-                let line = format!("{service}: {current} of {all} instances run the settings");
+                let settings = if progress.is_deleted {
+                    "without settings"
+                } else {
+                    "the settings"
+                };
+                let line = format!("{service}: {current} of {all} instances run {settings}");
                 if verdict == Verdict::Done {
                     output.note(&line);
                 } else {

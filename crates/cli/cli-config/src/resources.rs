@@ -19,6 +19,7 @@ use store_api::etcdserverpb::{RangeRequest, RangeResponse};
 use store_api::mvccpb::KeyValue;
 use store_client::prefix_end;
 
+use crate::changes::deleted_settings_warnings;
 use crate::documents::Inputs;
 use crate::manifest;
 use crate::selector::{Selector, reference_to};
@@ -208,6 +209,8 @@ impl MeshCommand for Delete {
         let request = self.change.submission(request);
         let mut report = submit::send(session, &request, &self.change, output).await?;
         report.warnings.extend(omissions);
+        let losses = deleted_settings_warnings(&report.changes);
+        report.warnings.extend(losses);
         if report.is_empty() {
             Err(missing)
         } else {

@@ -40,6 +40,8 @@ pub(super) struct Progress {
     /// How many of `all` instances are current.
     pub(super) current: usize,
     pub(super) all: usize,
+    /// The Service has no Settings any more, so an instance is current once it works without them.
+    pub(super) is_deleted: bool,
 }
 
 impl Progress {
@@ -57,10 +59,8 @@ impl Progress {
         let Some(service) = view.services.first() else {
             return Verdict::Done;
         };
-        let rows = match &service.settings {
-            Some(settings) if self.scope.settings => settings.instances.as_slice(),
-            _ => &[],
-        };
+        let rows = self.select_rows(service);
+        let rows = rows.as_slice();
         self.record(rows);
         if let Some(cause) = list(rows, &[Failed]) {
             return Verdict::Failed(cause);
@@ -100,12 +100,27 @@ impl Progress {
         }
     }
 
+    /// After a deletion, an instance leaves the rows of the Settings as soon as it starts without
+    /// them. The rest of its restart shows only among the holders.
+    fn select_rows(&mut self, service: &ServiceInstances) -> Vec<SettingsRow> {
+        if !self.scope.settings {
+            return Vec::new();
+        }
+        let settings = service.settings.as_ref();
+        self.is_deleted = settings.is_none_or(|it| it.version.is_none());
+        let mut rows = settings.map(|it| it.instances.clone()).unwrap_or_default();
+        if self.is_deleted {
+            let holders = service.holders.iter().flatten();
+            rows.extend(holders.filter(|it| has_no_version(it)).cloned());
+        }
+        rows
+    }
+
     fn record(&mut self, rows: &[SettingsRow]) {
         let current = rows.iter().filter(|it| state(it) == SettingsState::Current);
         (self.current, self.all) = (current.count(), rows.len());
         for row in rows {
-            // An instance whose Settings were deleted leaves the rows when it succeeds.
-            if state(row) == SettingsState::Restarting && row.report.wanted.is_some() {
+            if state(row) == SettingsState::Restarting {
                 self.trying.insert(row.name());
             } else {
                 self.trying.remove(&row.name());
@@ -141,6 +156,11 @@ fn judge_probes(service: &ServiceInstances) -> Verdict {
         });
     }
     verdict
+}
+
+fn has_no_version(row: &SettingsRow) -> bool {
+    let report = &row.report;
+    report.running.is_none() && report.offered.is_none() && report.wanted.is_none()
 }
 
 /// How far the instance is with the version in its node's config.
@@ -197,6 +217,7 @@ mod tests {
 
     fn observe(progress: &mut Progress, reports: &[InstanceSettings]) -> Verdict {
         let settings = ServiceSettings {
+            version: Some("new".into()),
             instances: reports
                 .iter()
                 .filter_map(|it| SettingsRow::new("n1", it))
@@ -217,6 +238,30 @@ mod tests {
         observe(&mut progress, &[instance(Restarting)]);
         assert!(matches!(observe(&mut progress, &[]), Verdict::Absent(_)));
         assert_eq!(observe(&mut progress, &[instance(Current)]), Verdict::Done);
+    }
+
+    #[test]
+    fn a_deletion_is_awaited_until_the_instances_work_without_settings() {
+        let mut progress = Progress::new(SCOPE);
+        for (state, is_healthy, is_done) in [
+            (Restarting, true, false),
+            (Current, false, false),
+            (Current, true, true),
+        ] {
+            let report = InstanceSettings {
+                state,
+                is_healthy,
+                ..InstanceSettings::default()
+            };
+            let mut view = Instances::default();
+            view.services.push(ServiceInstances {
+                holders: Some(vec![SettingsRow::of_holder("n1", &report)]),
+                ..ServiceInstances::default()
+            });
+            assert_eq!(progress.observe(&view, &[]) == Verdict::Done, is_done);
+            assert_eq!((progress.current, progress.all), (usize::from(is_done), 1));
+            assert!(progress.is_deleted);
+        }
     }
 
     #[test]
