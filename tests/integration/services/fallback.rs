@@ -166,7 +166,7 @@ fn an_exit_returns_to_no_retired_secret_value_and_to_no_old_release() {
     let mut lines = vec!["old r1", "stopped", "new r1"];
     worker.exit(&mut lines, "new r1");
     worker.exit(&mut lines, "new r1");
-    wait_listed(&mesh, "run `skein config rollback`");
+    wait_listed(&mesh, "apply the earlier values again");
 
     link_release(mesh.dir.path(), "r2");
     mesh.skein(&["restart", "jobs"]).ok();

@@ -66,7 +66,7 @@ def crash_once(stack: Stack, **expected: str) -> None:
     until("both have passed their trials", lambda: "RESTARTING" not in stack.instances("web", "worker"))
     stack.method = "POST"
     report = stack.laptop.attempt("skein", "doctor").stdout
-    confirm(report.count("if th") >= 2, f"doctor reports both exits, with the command that undoes the change: {report}")
+    confirm(report.count("if th") >= 2, f"doctor reports both exits, with a remedy: {report}")
 
 
 def deploy(stack: Stack) -> None:

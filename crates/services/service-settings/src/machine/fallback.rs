@@ -411,7 +411,9 @@ impl LateExit {
         } else {
             Self {
                 cause: format!("{reason} after a change of its settings"),
-                remedy: "if that is the cause, run `skein config rollback`",
+                // A rollback would also undo the later changes, which may be another Service's.
+                remedy: "if that is the cause, find the change in `skein config history` and apply \
+                         the earlier values again",
             }
         }
     }

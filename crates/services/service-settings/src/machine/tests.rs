@@ -263,9 +263,10 @@ fn a_finished_version_is_left_at_its_third_exit_and_returns_if_its_fall_back_fai
         for _ in 0..2 {
             assert_eq!(model.run(&LATE_CRASH), SettingsPhase::Current);
             let report = model.machine.state().late_exit.unwrap();
-            assert!(report.contains("`skein config rollback`"), "{report}");
+            assert!(!report.contains("rollback"), "{report}");
             let cause = model.machine.state().late_exit_cause.unwrap();
-            let remedy = "if that is the cause, run `skein config rollback`";
+            let remedy = "if that is the cause, find the change in `skein config history` and \
+                          apply the earlier values again";
             assert_eq!(report, format!("{cause}; {remedy}"));
         }
         model.run(&[Crash, Stopped]);
