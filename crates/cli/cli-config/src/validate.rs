@@ -1,5 +1,6 @@
 //! `skein config validate` and `skein config schema`, which work without a mesh.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
@@ -7,10 +8,10 @@ use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::{Format, Output, Report};
 use mesh_report::impact::AccessRow;
 use proxy_config::migration::{CURRENT, edition_error, migrate_for_commit};
-use proxy_config::{ConfigSet, Environment, Validated, validate_config};
+use proxy_config::{ConfigSet, Environment, Kind, ResourceId, Validated, validate_config};
 use proxy_inspect::access::opened;
 use proxy_secrets::{certificate_names, validate_secret};
-use proxy_syntax::Diagnostic;
+use proxy_syntax::{Diagnostic, nearest};
 use serde::Serialize;
 
 use crate::documents::Inputs;
@@ -81,8 +82,8 @@ impl Validate {
     pub fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
         let loaded = self.inputs.load_for_validation(self.namespace.as_deref())?;
         let set: ConfigSet = loaded.resources.iter().cloned().collect();
-        let validated = validate_config(&set)
-            .map_err(|errors| loaded.locate(CommandError::invalid_lines(unlocated(errors))))?;
+        let validated = validate_offline(&set, "-f")
+            .map_err(|lines| loaded.locate(CommandError::invalid_lines(lines)))?;
         let mut refused = validated.foreign_edge_routes_since(&Validated::default());
         refused.extend(validated.exposures_since(&Validated::default()));
         refused.extend(edition_error(&set));
@@ -145,8 +146,8 @@ impl Validate {
         // A skipped file may hold a protection.
         warnings.extend_from_slice(&loaded.omissions);
         let set: ConfigSet = loaded.resources.iter().cloned().collect();
-        validate_config(&set)
-            .map_err(|errors| loaded.locate(CommandError::invalid_lines(unlocated(errors))))
+        validate_offline(&set, "--base")
+            .map_err(|lines| loaded.locate(CommandError::invalid_lines(lines)))
     }
 }
 
@@ -164,6 +165,41 @@ impl Comparison {
         let message = format!("the change would {harm}; if that is intended, add {flags}");
         Err(CommandError::new(ErrorKind::Impact, message))
     }
+}
+
+/// Validates the files that `flag` names. A Secret that they lack is probably kept out of them on
+/// purpose, so the usual remedy, to add it, would put its values into a repository.
+fn validate_offline(set: &ConfigSet, flag: &str) -> Result<Validated, Vec<DiagnosticLine>> {
+    validate_config(set).map_err(|mut errors| {
+        let mut fields = BTreeSet::new();
+        for resource in set.resources() {
+            for reference in resource.spec.references(resource.namespace()) {
+                if is_external_secret(set, &reference.target) {
+                    fields.insert((resource.id().to_string(), reference.path));
+                }
+            }
+        }
+        for error in errors.iter_mut().filter(|it| it.is_unresolved) {
+            if fields.contains(&(error.resource.clone(), error.path.clone())) {
+                error.remedy = format!(
+                    "validation is offline and does not see the mesh's Secrets, so define it with \
+                     dummy values in a file that you never apply, and add `{flag} FILE`"
+                );
+            }
+        }
+        unlocated(errors)
+    })
+}
+
+/// Whether `id` is a Secret that `set` lacks, and not a misspelling of one that it has.
+fn is_external_secret(set: &ConfigSet, id: &ResourceId) -> bool {
+    if id.kind != Kind::Secret || set.resource(id).is_some() {
+        return false;
+    }
+    let secrets = set.of_kind(Kind::Secret);
+    let secrets = secrets.filter(|it| *it.namespace() == id.name.namespace);
+    let names = secrets.map(|it| it.metadata.name.as_str());
+    nearest(&id.name.name, names).is_none()
 }
 
 /// Drops the position of the resource, so that the more precise one of the field can be added.
@@ -226,6 +262,32 @@ mod tests {
     }
 
     #[test]
+    fn a_missing_secret_is_explained_by_the_lack_of_a_mesh() {
+        let remedy = |others: &str| {
+            let settings = "{kind: Settings, name: api, env: {A: {secret: database, key: a}}}";
+            let text = format!("{settings}\n---\n{others}");
+            let resources = proxy_config::parse_documents("in.yaml", &text).unwrap();
+            let set: ConfigSet = resources.into_iter().collect();
+            let lines = validate_offline(&set, "-f").err()?;
+            lines[0].remedy.clone()
+        };
+        let service = "{kind: Service, name: api}";
+        let missing = remedy(service).unwrap();
+        assert!(missing.starts_with("validation is offline"), "{missing}");
+        assert!(missing.ends_with("`-f FILE`"), "{missing}");
+
+        let secret = |name: &str| format!("{{kind: Secret, name: {name}, values: {{a: dummy}}}}");
+        let with_secret = |name: &str| remedy(&format!("{service}\n---\n{}", secret(name)));
+        assert_eq!(with_secret("database"), None);
+        assert_eq!(
+            with_secret("databases").unwrap(),
+            "did you mean `databases`?"
+        );
+        let other_kind = remedy(&secret("database")).unwrap();
+        assert!(other_kind.starts_with("add a Service"), "{other_kind}");
+    }
+
+    #[test]
     fn the_schema_covers_every_kind() {
         let mut out = Vec::new();
         let mut output = Output::new(Format::Text, &mut out, io::sink());
@@ -233,7 +295,7 @@ mod tests {
         drop(output);
         let schema: serde_json::Value = serde_json::from_slice(&out).unwrap();
         let text = schema.to_string();
-        for kind in proxy_config::Kind::ALL {
+        for kind in Kind::ALL {
             assert!(text.contains(kind.as_str()), "{kind}");
         }
     }
