@@ -101,6 +101,8 @@ mod port_tests;
 #[cfg(test)]
 mod problem_tests;
 #[cfg(test)]
+mod recovery_tests;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod voter_tests;

@@ -11,7 +11,7 @@ use crate::report::{Availability, Crashes, FlowErrors, StoreSymptoms, Symptoms, 
 use crate::view::{Outcome, ResourceChange, VersionSummary};
 
 /// Traffic from the virtual host `shop`. `counts` are requests and errors, newest first.
-fn flow(cluster: &str, counts: &[(u64, u64)]) -> FlowErrors {
+pub(super) fn flow(cluster: &str, counts: &[(u64, u64)]) -> FlowErrors {
     FlowErrors {
         entry: "VirtualHost/shop".to_owned(),
         cluster: Some(format!("default/{cluster}").into()),
@@ -241,7 +241,7 @@ fn only_a_change_of_the_subject_just_before_is_named() {
 }
 
 /// On n2, the probe of the first of two endpoints of the Cluster `api` is refused.
-fn with_failing_probe(flows: &[FlowErrors], healthy: u32) -> Facts {
+pub(super) fn with_failing_probe(flows: &[FlowErrors], healthy: u32) -> Facts {
     let mut facts = with_flows(flows);
     let counts = Availability {
         endpoints: 2,
@@ -319,7 +319,7 @@ fn with_store_on_n2(store: StoreSymptoms) -> Facts {
     facts
 }
 
-fn worst_outcome(facts: &Facts) -> Option<Outcome> {
+pub(super) fn worst_outcome(facts: &Facts) -> Option<Outcome> {
     examine(facts).findings.iter().map(|it| it.outcome).max()
 }
 

@@ -34,6 +34,9 @@ struct Seen {
     related: Vec<String>,
     /// The clusters whose endpoints are to blame.
     clusters: BTreeSet<String>,
+    /// Whether it is a cluster that has a healthy endpoint, and whose latest requests did not all
+    /// fail. Its problem can still be open because of earlier errors.
+    is_serving: bool,
 }
 
 impl Seen {
@@ -55,6 +58,7 @@ impl Seen {
     /// failed requests.
     fn is_outage(&self, symptoms: &Symptoms) -> bool {
         self.code == Code::NoHealthyEndpoint
+            && !self.is_serving
             && !(self.related.is_empty() && self.clusters.is_disjoint(&symptoms.outages))
     }
 
@@ -107,6 +111,7 @@ impl<'a> Withdrawal<'a> {
             clusters: BTreeSet::new(),
             remedy: "ask its owner to add this namespace to `edge_namespaces`, or remove the routes to it",
             related: vec![format!("{kind}/{owner}/{name}")],
+            is_serving: false,
         })
     }
 }
@@ -252,6 +257,7 @@ fn judge(symptoms: &Symptoms, facts: &Facts) -> Vec<Seen> {
             last_error: latest.and_then(|it| it.last_error.clone()),
             clusters: BTreeSet::new(),
             related: Vec::from_iter(cluster),
+            is_serving: false,
         });
     }
     all
@@ -330,6 +336,7 @@ fn judge_cluster(
         last_error: latest.and_then(|it| it.last_error.clone()),
         clusters: BTreeSet::from_iter((code != Code::ClusterOverflow).then(|| cluster.to_owned())),
         related: Vec::from_iter(flows.iter().map(|it| it.entry.clone())),
+        is_serving: series.consecutive_errors() == 0 && endpoints.is_none_or(|(_, up)| up > 0),
     })
 }
 
