@@ -209,6 +209,8 @@ fn problem(code: Code, subject: &str, found: &[&Found], facts: &Facts) -> Option
 }
 
 /// The newest change that was made shortly before the problem began, and that could cause it.
+/// An operator responds with a rollback, which would restore the bad config if that change is itself
+/// a rollback or has been rolled back. Such a change is not named, and neither is an older one.
 fn suspected_change(
     subject: &str,
     since_ms: u64,
@@ -225,12 +227,19 @@ fn suspected_change(
     let delay_max = unprobed()
         .next()
         .map_or(PROBED_SUSPECTED_MS, |_| SUSPECTED_MS);
-    let mut changes = facts
-        .changes
-        .iter()
-        .filter(|it| (since_ms.checked_sub(it.time_ms)).is_some_and(|delay| delay <= delay_max));
-    let change = changes
-        .find(|it| (it.changes.iter()).any(|it| is_related(&resource_subject(&it.resource))))?;
+    let related = facts.changes.iter().filter(|version| {
+        (version.changes.iter()).any(|it| is_related(&resource_subject(&it.resource)))
+    });
+    let change = related
+        .clone()
+        .find(|it| (since_ms.checked_sub(it.time_ms)).is_some_and(|delay| delay <= delay_max))?;
+    let is_undone = related
+        .filter(|it| it.version > change.version)
+        .filter_map(|it| it.restored)
+        .any(|restored| restored < change.version);
+    if is_undone || change.restored.is_some() {
+        return None;
+    }
     Some(Change {
         version: change.version,
         time_ms: change.time_ms,

@@ -90,6 +90,10 @@ pub struct VersionSummary {
     pub message: String,
     /// How it was made, such as `rollback to 7`; empty for a plain change.
     pub note: String,
+    /// For a rollback or a revert, the version that it restored, or 0 if that is unknown. Only the
+    /// doctor's checks read it, on the server that has the history.
+    #[serde(skip)]
+    pub restored: Option<u64>,
     /// The first of the resources that it changed.
     pub changes: Vec<ResourceChange>,
     /// The number of resources that it changed.

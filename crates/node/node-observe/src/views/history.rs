@@ -98,6 +98,8 @@ pub(super) fn summary(version: history::Version) -> VersionSummary {
         (Origin::Migration, _) => "migration".to_owned(),
         (Origin::Revert, None) => "automatic revert".to_owned(),
     };
+    let is_rollback = matches!(version.origin, Origin::Rollback | Origin::Revert);
+    let restored = is_rollback.then_some(version.restored.map_or(0, |it| it.0));
     let mut note = vec![how, version.reason];
     note.retain(|part| !part.is_empty());
     let listed = version.resources.iter();
@@ -109,6 +111,7 @@ pub(super) fn summary(version: history::Version) -> VersionSummary {
         is_author_verified: version.author.verified,
         message: version.message,
         note: note.join(": "),
+        restored,
         changes: listed.collect(),
         change_count: version.resource_count,
     }
