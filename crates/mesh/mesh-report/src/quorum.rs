@@ -107,13 +107,22 @@ impl QuorumLoss {
         if !self.without_log.is_empty() {
             return self.lost_log_remedy();
         }
+        // A minority cannot tell a partition from stopped servers, and a recovery would fork the mesh.
         match self.down.len() {
             down if self.running > down => {
                 "most voters are running: check their peer ports and their logs"
             }
             0 => "start the servers that are down; if they are lost, see `skein recover --help`",
-            1 => "start or reconnect it; if it is gone for good, see `skein recover --help`",
-            _ => "start or reconnect them; if they are gone for good, see `skein recover --help`",
+            1 => {
+                "start or reconnect it; the reporting server may itself be disconnected, so first \
+                 run `skein status` on another machine; if it is gone for good, see \
+                 `skein recover --help`"
+            }
+            _ => {
+                "start or reconnect them; the reporting server may itself be disconnected, so first \
+                 run `skein status` on another machine; if they are gone for good, see \
+                 `skein recover --help`"
+            }
         }
     }
 
@@ -265,6 +274,16 @@ mod tests {
                 "{notice}"
             );
             assert_eq!(loss.lacks_majority(), lacked_majority);
+        }
+    }
+
+    #[test]
+    fn a_minority_suggests_a_check_from_another_machine_before_a_recovery() {
+        for (voters, down) in [(2, 1), (3, 2), (5, 3), (5, 4)] {
+            let remedy = loss(voters, down).remedy();
+            let (before, _) = remedy.split_once("skein recover").unwrap();
+            assert!(before.starts_with("start or reconnect"), "{remedy}");
+            assert!(before.contains("on another machine"), "{remedy}");
         }
     }
 
