@@ -115,8 +115,8 @@ impl QuorumLoss {
             0 => "start the servers that are down; if they are lost, see `skein recover --help`",
             1 => {
                 "start or reconnect it; the reporting server may itself be disconnected, so first \
-                 run `skein status` on another machine; if it is gone for good, see \
-                 `skein recover --help`"
+                 run `skein status` on another machine; if the server that is down is gone for \
+                 good, see `skein recover --help`"
             }
             _ => {
                 "start or reconnect them; the reporting server may itself be disconnected, so first \

@@ -44,6 +44,14 @@ impl Series {
         failed.fold((0, 0), add).1
     }
 
+    /// The share of errors in the latest interval with requests.
+    pub(super) fn latest_percent(&self) -> u64 {
+        let latest = self.0.iter().find(|(requests, _)| *requests > 0);
+        latest.map_or(0, |(requests, errors)| {
+            errors.saturating_mul(100) / requests
+        })
+    }
+
     /// The recent share of errors, unless it is small or the traffic has recovered.
     pub(super) fn failing_percent(&self, is_open: bool) -> Option<u64> {
         let (clean, earlier) = self.0.split_at(self.latest_error()?);

@@ -16,6 +16,7 @@ fn a_cluster_that_serves_again_keeps_its_problem_but_does_not_fail_the_doctor() 
     };
     assert_eq!(outcome((4, 0), 1), Some(Outcome::Warning));
     assert_eq!(outcome((4, 4), 1), Some(Outcome::Failure));
+    assert_eq!(outcome((1000, 999), 1), Some(Outcome::Failure));
     assert_eq!(outcome((4, 0), 0), Some(Outcome::Failure));
 }
 

@@ -34,8 +34,8 @@ struct Seen {
     related: Vec<String>,
     /// The clusters whose endpoints are to blame.
     clusters: BTreeSet<String>,
-    /// Whether it is a cluster that has a healthy endpoint, and whose latest requests did not all
-    /// fail. Its problem can still be open because of earlier errors.
+    /// Whether it is a cluster that has a healthy endpoint, and whose latest requests mostly
+    /// succeeded. Its problem can still be open because of earlier errors.
     is_serving: bool,
 }
 
@@ -336,7 +336,8 @@ fn judge_cluster(
         last_error: latest.and_then(|it| it.last_error.clone()),
         clusters: BTreeSet::from_iter((code != Code::ClusterOverflow).then(|| cluster.to_owned())),
         related: Vec::from_iter(flows.iter().map(|it| it.entry.clone())),
-        is_serving: series.consecutive_errors() == 0 && endpoints.is_none_or(|(_, up)| up > 0),
+        is_serving: series.latest_percent() < DOWN_PERCENT
+            && endpoints.is_none_or(|(_, up)| up > 0),
     })
 }
 
