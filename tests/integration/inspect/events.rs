@@ -128,3 +128,20 @@ fn events_and_doctor_follow_a_change_a_dead_endpoint_and_a_dead_leader() {
     elected.dedup_by_key(|row| row["message"].clone());
     assert_eq!(elected.len(), count, "each term appears once");
 }
+
+#[test]
+fn a_search_finds_a_version_by_a_resource_that_its_message_omits() {
+    let mesh = Mesh::start(1);
+    // A message names three resources, and the stored note of a version ten.
+    for (namespace, count) in [("few", 4), ("many", 12)] {
+        let service =
+            |n: u32| format!("---\n{{kind: Service, namespace: {namespace}, name: s{n:02}}}\n");
+        let services: Vec<String> = (1..=count).map(service).collect();
+        mesh.apply(&services.concat());
+    }
+    for (search, count) in [("few/s04", 1), ("many/s12", 1), ("many/s13", 0)] {
+        let line = ["events", "--kind=config", "--search", search, "-ojson"];
+        let view = mesh.skein(&line).ok().json();
+        assert_eq!(view["events"].as_array().unwrap().len(), count, "{view}");
+    }
+}

@@ -190,6 +190,11 @@ fn selecting_reveals_nothing(mesh: &Mesh) {
     }
     as_team(mesh, "errors zzmarker").exits(4);
     assert!(json("events --kind rollout")["events"][0].is_null());
+    // One version created both, and the team's message names neither.
+    let finds =
+        |name: &str| !json(&format!("events --kind config --search {name}"))["events"][0].is_null();
+    assert!(finds("VirtualHost/shop/site"));
+    assert!(!finds("VirtualHost/zzmarker/zzmarker-site"));
     let top = json("top --by host");
     assert_eq!(top["total"], top["rows"][0]["traffic"]);
     let outcome = |host: &str| json(&format!("explain http://{host}.skein/"))["outcome"].take();

@@ -2,7 +2,9 @@
 
 use mesh_report::event::{Event, EventKind, Observation, timeline};
 use mesh_report::report::ReportRequest;
-use mesh_report::view::{Events, Origin, RolloutView, Severity, VersionSummary, ViewError};
+use mesh_report::view::{
+    EventRow, Events, Origin, ResourceChange, RolloutView, Severity, VersionSummary, ViewError,
+};
 use node_config::staging::record;
 use node_mesh::reports::Fetched;
 use rollout::StageState;
@@ -29,14 +31,17 @@ pub(super) fn build(
     fetched: &Fetched,
     parameters: &Parameters,
 ) -> Result<Events, ViewError> {
-    merge(context, &stored_events(context), fetched, parameters)
+    let stored = stored_events(context);
+    merge(context, &stored, fetched, parameters, |_| true)
 }
 
+/// A search covers each resource of a version whose key `may_read` accepts.
 pub(super) fn merge(
     context: &Context,
     stored: &[Event],
     fetched: &Fetched,
     parameters: &Parameters,
+    may_read: impl Fn(&[u8]) -> bool,
 ) -> Result<Events, ViewError> {
     let kind = parameters.choice("kind", &EventKind::ALL.map(|kind| (kind.as_str(), kind)))?;
     let since_ms = parameters.number("since_ms")?.unwrap_or(0);
@@ -50,10 +55,20 @@ pub(super) fn merge(
     let observations = stored.chain(reported);
     let observations = observations.filter(|it| kind.is_none_or(|kind| it.event.kind == kind));
     let mut events = timeline(observations.collect());
+    let is_found = |row: &EventRow| {
+        // The row of a version comes from the store, and its message names only a few resources.
+        let is_version = row.kind == EventKind::Config.as_str() && row.nodes.is_empty();
+        let version = row.version.filter(|_| is_version);
+        search.matches(&format!("{} {}", row.subject, row.message))
+            || version.is_some_and(|number| {
+                let changes = history::all_changes(context, number, &may_read);
+                changes.iter().any(|it| search.matches(&describe(it)))
+            })
+    };
     events.retain(|row| {
         row.time_ms >= since_ms
             && node.is_none_or(|node| row.subject == node || row.nodes.iter().any(|it| it == node))
-            && (search.is_empty() || search.matches(&format!("{} {}", row.subject, row.message)))
+            && (search.is_empty() || is_found(row))
     });
     let entries: usize = fetched.reports.values().map(|it| it.events.len()).sum();
     Ok(Events {
@@ -89,8 +104,7 @@ fn stored_events(context: &Context) -> Vec<Event> {
 
 pub(super) fn version_event(version: &VersionSummary) -> Event {
     let changes = version.changes.iter().take(RESOURCES_MAX);
-    let changes = changes.map(|it| format!("{} {}", it.action, it.resource));
-    let mut parts: Vec<String> = changes.collect();
+    let mut parts: Vec<String> = changes.map(describe).collect();
     if version.change_count > parts.len() {
         parts.push(format!("{} more", version.change_count - parts.len()));
     }
@@ -109,6 +123,10 @@ pub(super) fn version_event(version: &VersionSummary) -> Event {
     let subject = format!("version {}", version.version);
     let event = Event::new(EventKind::Config, subject, message);
     event.with_version(version.version).at(version.time_ms)
+}
+
+fn describe(change: &ResourceChange) -> String {
+    format!("{} {}", change.action, change.resource)
 }
 
 /// What operators did to a roll-out, and how it ended.

@@ -24,6 +24,32 @@ pub(super) fn newest(context: &Context, count: usize) -> Vec<VersionSummary> {
     versions.rev().take(count).map(summary).collect()
 }
 
+/// The readable resources that version `number` changed, beyond the few that its note lists. If its
+/// predecessor is no longer kept, only those few are known.
+pub(super) fn all_changes(
+    context: &Context,
+    number: u64,
+    may_read: impl Fn(&[u8]) -> bool,
+) -> Vec<ResourceChange> {
+    let (Some(image), number) = (&context.image, ConfigRevision(number)) else {
+        return Vec::new();
+    };
+    let Some(note) = history::version(image, number) else {
+        return Vec::new();
+    };
+    if note.resources.len() < note.resource_count
+        && let Ok(differences) = history::changes(image, number)
+    {
+        let readable = differences.iter().filter(|it| may_read(&it.key[..]));
+        return readable.map(|it| change(&it.key, it.action())).collect();
+    }
+    let listed = note.resources.iter();
+    listed
+        .filter(|it| may_read(it.key.as_bytes()))
+        .map(|it| change(it.key.as_bytes(), it.action))
+        .collect()
+}
+
 pub(super) fn list(context: &Context, parameters: &Parameters) -> Result<History, ViewError> {
     let before = parameters.number("before")?.unwrap_or(u64::MAX);
     let mut all = history::versions(context.stored()?).rev().peekable();

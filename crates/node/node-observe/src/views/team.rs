@@ -125,7 +125,9 @@ impl<'a> Team<'a> {
         let versions = self.versions(events::VERSIONS_MAX);
         let mut stored = Vec::from_iter(versions.iter().map(events::version_event));
         stored.extend(self.rollouts(&versions).iter().flat_map(events::decisions));
-        events::merge(self.context, &stored, &self.reports(fetched), parameters)
+        let reports = self.reports(fetched);
+        let may_read = |key: &[u8]| self.access.may_read(key);
+        events::merge(self.context, &stored, &reports, parameters, may_read)
     }
 
     pub(super) fn doctor(&self, sources: &ViewSources, origin: Origin, all: &Fetched) -> Doctor {
