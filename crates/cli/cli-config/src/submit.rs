@@ -2,7 +2,7 @@
 //! the change to the nodes.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cli_base::client::options::duration;
 use cli_base::client::session::Session;
@@ -18,6 +18,9 @@ use serde::Serialize;
 
 use crate::report::{ApplyReport, Mode};
 use crate::wait::{self, WaitFlag};
+
+/// In place of a version, selects the newest roll-out.
+const NEWEST: u64 = 0;
 
 /// How a change is recorded and delivered.
 #[derive(Debug, Default, clap::Args)]
@@ -133,25 +136,32 @@ impl ChangeFlags {
         // A repeated command must not report plain success for a change that may still be reverted.
         let active = match report.has_effect() {
             true => None,
-            false => active_rollout(session).await,
+            false => rollout_of(session, NEWEST).await.filter(Rollout::is_active),
         };
         if follows && (report.staged || active.is_some()) {
             report.staged = true;
             let version = active.map_or(version, |it| it.version);
             return self.follow(report, version, session, output).await;
         }
-        let reminder = match self.confirm_within {
+        let (is_staged, committed) = (report.staged, Instant::now());
+        let confirm_within = self.confirm_within.filter(|_| report.has_effect());
+        let shown = wait_and_show(report, self.wait, session, output).await;
+        let reminder = match confirm_within {
             _ if active.is_some() => active.as_ref().map(Rollout::summary),
-            _ if report.staged => Some(format!(
+            _ if is_staged => Some(format!(
                 "version {version} is rolling out in stages; follow it with `skein rollout status \
                  --watch`"
             )),
-            Some(time) if report.has_effect() => {
-                Some(confirmation_reminder(version, time.as_secs()))
+            // The timer has run since the commit, and may have expired during the wait.
+            Some(time) if self.wait.timeout.is_some() => {
+                let rollout = rollout_of(session, version).await;
+                let left = time.saturating_sub(committed.elapsed());
+                let estimate = || confirmation_reminder(version, left.as_secs());
+                Some(rollout.as_ref().map_or_else(estimate, Rollout::summary))
             }
-            _ => None,
+            Some(time) => Some(confirmation_reminder(version, time.as_secs())),
+            None => None,
         };
-        let shown = wait_and_show(report, self.wait, session, output).await;
         if let Some(reminder) = reminder {
             output.note(&reminder);
         }
@@ -331,17 +341,11 @@ pub(crate) async fn wait_and_show(
     output.show(&report)
 }
 
-/// `None` also if the roll-outs cannot be read.
-async fn active_rollout(session: &Session) -> Option<Rollout> {
-    let newest = change::StatusRequest {
-        version: 0,
-        limit: 1,
-    };
-    let rollouts = changes::rollouts(session, newest).await.ok()?.rollouts;
-    rollouts
-        .into_iter()
-        .map(Rollout::from)
-        .find(Rollout::is_active)
+/// The roll-out of `version`, or the [`NEWEST`]. `None` also if the roll-outs cannot be read.
+async fn rollout_of(session: &Session, version: u64) -> Option<Rollout> {
+    let request = change::StatusRequest { version, limit: 1 };
+    let rollouts = changes::rollouts(session, request).await.ok()?.rollouts;
+    rollouts.into_iter().next().map(Rollout::from)
 }
 
 #[derive(Serialize)]

@@ -211,6 +211,17 @@ fn the_exit_code_follows_from_the_state_in_which_a_roll_out_stops() {
 }
 
 #[test]
+fn after_a_wait_the_reminder_has_the_time_that_remains() {
+    let (mesh, (_dir, file)) = (mesh(), with_file(CLUSTER));
+    let synced = status(vec![node("n1", v1::ConfigState::Synced, 5)]);
+    mesh.script(|script| script.statuses = [synced].into());
+    let unconfirmed = rollout(RolloutState::AwaitingConfirmation, StageState::Passed);
+    mesh.changes(|script| script.rollouts = [Ok(unconfirmed)].into());
+    let line = format!("apply -f {file} --confirm-within 5m --wait");
+    assert_result(&run_against(&mesh, &line), 0, "reverted in 1m30s unless");
+}
+
+#[test]
 fn repeating_a_staged_change_reports_the_roll_out_that_is_still_active() {
     let node = staging_mesh(rollout(RolloutState::Paused, StageState::Running));
     node.changes(|script| {
