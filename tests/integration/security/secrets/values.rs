@@ -97,6 +97,9 @@ fn values_are_used_changed_resealed_and_restored_without_a_leak() {
     run(&["put", "/skein/config/default/Secret/db", &plain]);
     let moved = mesh.try_apply(&exported.replace("name: db", "name: other"), &[]);
     assert!(moved.exits(3).stderr.contains("for another Secret or key"));
+    let moved = exported.replace("namespace: default\n", "");
+    let moved = mesh.try_apply(&moved, &["--namespace", "prod"]);
+    assert!(moved.exits(3).stderr.contains("bound to its namespace"));
 
     // Neither the put nor the rotation is a version, so the rollback undoes the second value.
     run(&["secret", "rotate-key"]);

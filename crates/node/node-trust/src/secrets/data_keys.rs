@@ -337,7 +337,7 @@ impl PrivateKeys for DataKeys {
         };
         data_key.open(secret, text).ok_or_else(|| {
             named.error(
-                "it is corrupt, or was sealed for a Secret with a different name",
+                "it is corrupt, or was sealed for a Secret with a different name or namespace",
                 REAPPLY,
             )
         })

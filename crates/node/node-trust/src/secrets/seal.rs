@@ -357,7 +357,7 @@ mod tests {
         let copied = text(&value(&good)).replace("\"shop\"", "\"blog\"");
         let message = refused(PutOp::new(KEY.replace("shop", "blog"), copied));
         assert!(
-            message.contains("sealed for a Secret with a different name"),
+            message.contains("sealed for a Secret with a different name or namespace"),
             "{message}"
         );
         let foreign = seal_secrets(&DataKeys::for_test(), &image, good, Purpose::Store);

@@ -40,7 +40,7 @@ pub struct SecretSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_chain: Option<CertificatePem>,
     /// The certificate's unencrypted key in PEM. It is sealed before it is stored and only ever
-    /// returned sealed. The sealed form can be applied again under the same name.
+    /// returned sealed. The sealed form can be applied again under the same name and namespace.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]

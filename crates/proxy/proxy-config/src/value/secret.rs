@@ -376,7 +376,8 @@ impl SecretValueSource {
         opened.ok_or_else(|| {
             ValueError(format!(
                 "Secret/{name}: values.{key}: it was sealed under a data key that this node does \
-                 not have, or for another Secret or key; apply the Secret again with the plain value"
+                 not have, or for another Secret or key; a sealed value is bound to its namespace, \
+                 name and key, so apply the Secret again with the plain value"
             ))
         })
     }
