@@ -133,7 +133,9 @@ pub(super) fn lost(
         };
         let seconds = table.span_ms / 1000;
         let reason = format!(
-            "{entry} lost its traffic on {nodes}: {arrived} requests or connections in {seconds}s, against {expected:.0} before the change"
+            "{entry} lost its traffic on {nodes}: {arrived} requests or connections in {seconds}s, \
+             against about {expected:.0} at the rate before the change (if that was only a burst, \
+             apply the change again under steady traffic)"
         );
         Some(Finding::new(severity, reason))
     };

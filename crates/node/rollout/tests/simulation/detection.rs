@@ -102,6 +102,16 @@ fn a_total_failure_is_reverted_at_three_requests_a_second() {
 }
 
 #[test]
+fn lost_traffic_is_reported_as_an_estimate_with_a_remedy() {
+    let lost = Behavior::with(|it| it.is_lost = true);
+    assert_caught(
+        &Change::default(),
+        &[Route::breaking("main", 3.0, lost)],
+        "at the rate before the change (if that was only a burst, apply the change again",
+    );
+}
+
+#[test]
 fn a_small_listener_is_judged_by_its_own_connections() {
     for (behavior, reason) in [
         (Behavior::closed(), "listener `db` lost its traffic"),
