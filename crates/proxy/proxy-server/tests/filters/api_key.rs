@@ -2,7 +2,7 @@
 
 use proxy_config::filter::api_key::KeyHash;
 
-use crate::support::{Gateway, PROTOCOLS, with_filters};
+use crate::support::{Gateway, PROTOCOLS, with_filters, with_host};
 
 const GUIDE: &str = include_str!("../../../../../docs/traffic/filters/api-key.md");
 const UNAUTHENTICATED: u16 = 16;
@@ -91,5 +91,33 @@ async fn only_the_verified_key_is_forwarded() {
             .get(protocol, "/?key=wrong", &[("cookie", "key=a/b")])
             .await;
         reply.assert_rejected(protocol, 401, UNAUTHENTICATED);
+    }
+}
+
+/// The two layouts of "Identity headers" in `docs/traffic/filters.md`.
+#[tokio::test(flavor = "local", start_paused = true)]
+async fn a_public_route_can_be_kept_from_forwarding_a_forged_name() {
+    let filters = format!(
+        "filters: [{{ api_key: {{ keys: {{ acme: '{}' }}, name_header: x-client }} }}]",
+        KeyHash::of(b"example-key")
+    );
+    let partner = "match: { path_prefix: /partner }, to: api";
+    let skipping = "{ skip_filters: [api_key], to: api }";
+    let removing = "{ headers: { request: { remove: [x-client] } }, to: api }";
+    for fields in [
+        format!("{filters}\nroutes: [{{ {partner} }}, {skipping}]"),
+        format!("routes: [{{ {partner}, {filters} }}, {removing}]"),
+    ] {
+        let gateway = Gateway::start(&with_host(&fields)).await;
+        for protocol in PROTOCOLS {
+            let forged = [("x-client", "root"), ("x_client", "root")];
+            gateway.get(protocol, "/", &forged).await.assert_ok();
+            assert!(gateway.upstream.last_header("x-client").is_empty());
+            assert!(gateway.upstream.last_header("x_client").is_empty());
+
+            let keyed = [("x-api-key", "example-key"), ("x-client", "root")];
+            gateway.get(protocol, "/partner", &keyed).await.assert_ok();
+            assert_eq!(gateway.upstream.last_header("x-client"), ["acme"]);
+        }
     }
 }
