@@ -69,7 +69,14 @@ fn fields(set: &ConfigSet) -> Value {
 
 /// Adds the paths of the fields that `old` has and `new` lacks.
 fn add_missing(old: &Value, new: &Value, prefix: &str, paths: &mut Vec<String>) {
-    // A list or a single value in the place of a map has none of its fields.
+    // `access_log` and its `when` are stored as a map if they have one entry, and else as a list.
+    if let (Value::Object(_), Value::Array(entries)) = (old, new)
+        && let Some(missing) = missing_from_successor(old, entries, prefix)
+    {
+        paths.extend(missing);
+        return;
+    }
+    // A single value in the place of a map has none of its fields.
     for (key, value) in old.as_object().into_iter().flatten() {
         match new.get(key) {
             Some(kept) => add_missing(value, kept, &format!("{prefix}{key}."), paths),
@@ -78,9 +85,61 @@ fn add_missing(old: &Value, new: &Value, prefix: &str, paths: &mut Vec<String>) 
     }
 }
 
+/// The fields of `old` that its successor among `entries` lacks. That is the entry with the same
+/// name or path, or else the one that keeps the most fields.
+fn missing_from_successor(old: &Value, entries: &[Value], prefix: &str) -> Option<Vec<String>> {
+    let shares = |entry: &Value, key: &str| !old[key].is_null() && old[key] == entry[key];
+    let candidates = entries.iter().map(|entry| {
+        let mut missing = Vec::new();
+        add_missing(old, entry, prefix, &mut missing);
+        (shares(entry, "name") || shares(entry, "path"), missing)
+    });
+    candidates
+        .min_by_key(|(is_same, missing)| (!*is_same, missing.len()))
+        .map(|(_, missing)| missing)
+}
+
 fn spec(set: &ConfigSet) -> Option<&DefaultsSpec> {
     match &set.resource(&ResourceId::defaults())?.spec {
         Spec::Defaults(spec) => Some(spec),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proxy_config::parse_documents;
+
+    use super::*;
+
+    const LOG: &str = "{path: /var/log/a, fields: [status]}";
+
+    /// The fields that a change of `access_log` removes.
+    fn removed(before: &str, after: &str) -> Vec<String> {
+        let stored = |log: &str| {
+            let text = format!("{{kind: Defaults, name: default, access_log: {log}}}");
+            fields(&ConfigSet::from_iter(parse_documents("in", &text).unwrap()))
+        };
+        let mut paths = Vec::new();
+        add_missing(&stored(before), &stored(after), "", &mut paths);
+        paths
+    }
+
+    #[test]
+    fn a_second_entry_removes_no_field() {
+        assert!(removed(LOG, &format!("[{LOG}, {{path: /var/log/b}}]")).is_empty());
+        assert!(removed(LOG, &format!("[{{path: /var/log/b}}, {LOG}]")).is_empty());
+        let conditions = "{when: [{min_duration: 1s}, {errors: true}]}";
+        assert!(removed("{when: {errors: true}}", conditions).is_empty());
+    }
+
+    #[test]
+    fn a_second_entry_hides_no_removal() {
+        let moved = "[{path: /var/log/a}, {path: /var/log/b, fields: [status]}]";
+        assert_eq!(removed(LOG, moved), ["access_log.fields"]);
+        assert_eq!(removed(LOG, "none").len(), 2);
+        let conditions = "{when: [{min_duration: 1s}, {min_duration: 2s}]}";
+        let lost = removed("{when: {errors: true}}", conditions);
+        assert_eq!(lost, ["access_log.when.errors"]);
     }
 }
