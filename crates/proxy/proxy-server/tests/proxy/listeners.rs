@@ -195,7 +195,9 @@ async fn requests_terminated_by_a_drain_get_a_local_reply_or_a_log_line() {
     })
     .await;
     proxy.apply(&yaml(&[])).await;
-    assert_eq!(waiting.response().await.status, 503);
+    let response = waiting.response().await;
+    assert_eq!(response.status, 503);
+    assert!(response.text().contains("(see drain_timeout)"));
     assert!(started.is_closed().await);
     eventually("two lines", || proxy.log.lines().len() == 2).await;
     for line in proxy.log.lines() {
@@ -246,6 +248,24 @@ async fn requests_drain_when_their_cluster_is_removed() {
     }
     // The connection stays open for further requests.
     assert_eq!(client.get("/").await.body, b"other");
+}
+
+#[tokio::test]
+async fn a_request_that_outlasts_a_shutdown_gets_a_reply_that_names_the_setting() {
+    let backend = endless().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
+    client.send("GET /none HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    eventually("the request to arrive", || {
+        proxy.metric("cluster_upstream_rq_active", "") == 1.0
+    })
+    .await;
+    let drained = proxy.server.drain(Duration::from_secs(1));
+    let ((), response) = tokio::join!(drained, client.response());
+    assert_eq!(response.status, 503);
+    let body = response.text();
+    assert!(body.contains("shutting down (see drain-time)"), "{body}");
+    assert!(!body.contains("removed"), "{body}");
 }
 
 #[tokio::test]

@@ -31,7 +31,8 @@ pub(crate) enum ReplyReason {
     Overload,
     /// The node has no memory left to buffer the request body.
     BufferOverflow,
-    /// The request's listener, route or cluster was removed, and the drain timeout expired.
+    /// The request outlasted a drain, at shutdown or after a change of its listener, route or
+    /// cluster.
     Drained,
     /// A local caller's request goes nowhere.
     Outbound(OutboundError),
@@ -176,7 +177,8 @@ impl ReplyReason {
             Self::BufferOverflow => (503, Overload, "proxy_internal_response",
                 "too many request bodies are being buffered (see max_buffer_memory)"),
             Self::Drained => (503, DrainTimeout, "proxy_internal_response",
-                "the listener, route or cluster was removed, and the drain timeout expired"),
+                "the request did not finish in time: the node is shutting down (see drain-time), \
+                 or its config has changed (see drain_timeout)"),
             Self::Outbound(error) => error.describe(),
             Self::InvalidRewrite => (500, NoRoute, "proxy_configuration_error",
                 "the route rewrites this path to an invalid one"),
