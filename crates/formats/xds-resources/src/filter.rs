@@ -61,8 +61,17 @@ enum Support {
 
 impl Filters {
     pub(crate) fn new(list: &[Arc<FilterConfig>], level: Level, cx: &mut Context<'_>) -> Self {
+        Self::with_removals(list, level, Vec::new(), cx)
+    }
+
+    /// The same, with `removals` of request headers besides those that the filters need.
+    fn with_removals(
+        list: &[Arc<FilterConfig>],
+        level: Level,
+        mut removals: Vec<Value>,
+        cx: &mut Context<'_>,
+    ) -> Self {
         let mut filters = Self::default();
-        let mut removals = Vec::new();
         for (index, filter) in list.iter().enumerate() {
             let at = place(&filter.id);
             let position = match filter.kind.is_grpc_web() {
@@ -99,7 +108,8 @@ impl Filters {
         inherited: [&Self; 2],
         cx: &mut Context<'_>,
     ) -> Option<Self> {
-        let mut own = Self::new(&filters.own, Level::Route, cx);
+        let removals = identity::removals_for_other_routes(filters);
+        let mut own = Self::with_removals(&filters.own, Level::Route, removals, cx);
         for entry in inherited.iter().flat_map(|level| &level.entries) {
             match (&entry.support, filters.skips(&entry.filter)) {
                 (Support::Slots(slots), true) => {

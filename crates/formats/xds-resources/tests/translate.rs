@@ -563,3 +563,20 @@ fn a_host_has_its_own_sampling_and_refuses_escaped_slashes() {
     let share = route.tracing.as_ref().unwrap().random_sampling.as_ref();
     assert_eq!(share.unwrap().numerator, 50_000);
 }
+
+#[test]
+fn an_identity_header_is_removed_on_the_other_routes_to_its_upstream() {
+    let login = SHA1_USER.replace("users:", "user_header: x-who, users:");
+    let fields = format!(
+        "routes: [{{ match: {{ path: /a }}, filters: [{{ {login} }}], to: web }}, \
+         {{ match: {{ path: /b }}, to: other }}, {{ to: web }}]"
+    );
+    let other = WEB.replace("web", "other");
+    let envoy = translate(Flavor::Envoy, &[EDGE, WEB, &other, &host("shop", &fields)]);
+    let config = RouteConfiguration::decode(routes(&envoy).bytes.clone()).unwrap();
+    let removes = config.virtual_hosts[0].routes[..3].iter().map(|route| {
+        let mut filters = route.typed_per_filter_config.values();
+        filters.any(|it| String::from_utf8_lossy(&it.value).contains("x_who"))
+    });
+    assert_eq!(Vec::from_iter(removes), [true, false, true]);
+}

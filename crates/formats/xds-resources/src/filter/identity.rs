@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use proxy_config::filter::FilterKind;
 use proxy_config::filter::basic_auth::{BasicAuth, PasswordHash};
 use proxy_config::filter::credentials::{CredentialPolicy, Source};
 use proxy_config::filter::jwt::{Jwks, Jwt, Provider, RemoteJwks};
+use proxy_config::filter::{FilterKind, RouteFilters};
 use serde_json::{Map, Value, json};
 
 use super::step::{CLAIMS_KEY, Step};
@@ -43,6 +43,15 @@ pub(super) fn trusted_header_removals(kind: &FilterKind) -> Result<Vec<Value>, R
         | FilterKind::Wasm(_) => return Ok(Vec::new()),
     };
     removals(policy.trusted_headers.iter().map(|name| name.as_str()))
+}
+
+/// The same for the headers that the route's upstreams get from the filters of other routes. If
+/// Envoy cannot remove one, it does not serve the route that sets it, and that is reported there.
+pub(super) fn removals_for_other_routes(filters: &RouteFilters) -> Vec<Value> {
+    let names = filters.upstream_identity.iter().flat_map(|it| it.iter());
+    let foreign = names.filter(|name| !filters.own.iter().any(|it| it.kind.vouches_for(name)));
+    let removals = foreign.filter_map(|name| removals(std::iter::once(name)).ok());
+    removals.flatten().collect()
 }
 
 /// Each pattern is a name, or a prefix followed by `*`.

@@ -163,6 +163,12 @@ macro_rules! filters {
 }
 use filters;
 
+/// Whether a client may always send this header: an upstream verifies credentials itself, and
+/// another filter may need them.
+pub fn is_credential_header(name: &str) -> bool {
+    matches!(name, "authorization" | "cookie")
+}
+
 impl FilterKind {
     /// Whether both run the same plugin with the same settings, and differ at most in its module.
     pub fn is_version_of(&self, other: &Self) -> bool {
@@ -197,13 +203,22 @@ impl FilterKind {
     /// removes such a header from the client's request, even on a route that skips the filter.
     pub fn vouches_for(&self, name: &str) -> bool {
         if let Self::ExtAuthz(settings) = self {
-            // An upstream verifies credentials itself, and another filter may need them.
-            let is_credential = matches!(name, "authorization" | "cookie");
-            return !is_credential && settings.upstream_headers.matches_lookalike(name);
+            return !is_credential_header(name)
+                && settings.upstream_headers.matches_lookalike(name);
         }
         self.trusted_headers()
             .iter()
             .any(|own| is_lookalike_of(own.as_str(), name))
+    }
+
+    /// The names and prefixes of those headers, apart from credentials.
+    pub(crate) fn identity_headers(&self) -> Vec<&str> {
+        let mut names = match self {
+            Self::ExtAuthz(settings) => Vec::from_iter(settings.upstream_headers.iter()),
+            _ => Vec::from_iter(self.trusted_headers().iter().map(http::HeaderName::as_str)),
+        };
+        names.retain(|name| !is_credential_header(name));
+        names
     }
 
     fn trusted_headers(&self) -> &[http::HeaderName] {
@@ -371,7 +386,7 @@ impl fmt::Display for RouteKey {
 }
 
 /// The filters that a route has of its own and from its virtual host.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct RouteFilters {
     /// The virtual host's, including those that the route skips.
     pub host: FilterList,
@@ -379,6 +394,8 @@ pub struct RouteFilters {
     pub own: FilterList,
     /// The names of the inherited filters that the route skips.
     pub skip: Box<[Name]>,
+    /// The headers that its upstreams trust, because the filters of the host's routes set them.
+    pub upstream_identity: Option<Arc<ext_authz::HeaderPatterns>>,
 }
 
 impl RouteFilters {

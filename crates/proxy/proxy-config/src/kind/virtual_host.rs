@@ -3,6 +3,7 @@
 pub(crate) mod action;
 pub(crate) mod decision;
 pub(crate) mod expect;
+mod identity_headers;
 pub(crate) mod limits;
 pub(crate) mod mirror;
 pub(crate) mod route;
@@ -215,8 +216,10 @@ impl ResourceKind for VirtualHostSpec {
         compiler.inherit_buffering(buffering.as_deref());
         let mut routes = Vec::with_capacity(specs.len());
         for (index, spec) in specs.iter().enumerate() {
-            routes.push(Arc::new(compiler.compile(index, spec)?));
+            routes.push(compiler.compile(index, spec)?);
         }
+        identity_headers::share(&mut routes);
+        let routes = Vec::from_iter(routes.into_iter().map(Arc::new));
         // If only a referenced resource changed, the route index can be reused.
         if let Some(previous) = context.own_output::<Self>() {
             return Some(previous.with_routes(routes));

@@ -94,30 +94,32 @@ async fn only_the_verified_key_is_forwarded() {
     }
 }
 
-/// The two layouts of "Identity headers" in `docs/traffic/filters.md`.
 #[tokio::test(flavor = "local", start_paused = true)]
-async fn a_public_route_can_be_kept_from_forwarding_a_forged_name() {
-    let filters = format!(
-        "filters: [{{ api_key: {{ keys: {{ acme: '{}' }}, name_header: x-client }} }}]",
+async fn a_name_cannot_be_forged_on_another_route_to_the_same_upstream() {
+    let config = with_host(&format!(
+        "routes:
+- match: {{ path_prefix: /partner }}
+  filters: [{{ api_key: {{ keys: {{ acme: '{}' }}, name_header: x-client }} }}]
+  to: api
+- {{ match: {{ path_prefix: /other }}, to: other }}
+- {{ to: api }}
+---
+{{ kind: Cluster, name: other, endpoints: [\"127.0.0.1:9000\"] }}",
         KeyHash::of(b"example-key")
-    );
-    let partner = "match: { path_prefix: /partner }, to: api";
-    let skipping = "{ skip_filters: [api_key], to: api }";
-    let removing = "{ headers: { request: { remove: [x-client] } }, to: api }";
-    for fields in [
-        format!("{filters}\nroutes: [{{ {partner} }}, {skipping}]"),
-        format!("routes: [{{ {partner}, {filters} }}, {removing}]"),
-    ] {
-        let gateway = Gateway::start(&with_host(&fields)).await;
-        for protocol in PROTOCOLS {
-            let forged = [("x-client", "root"), ("x_client", "root")];
-            gateway.get(protocol, "/", &forged).await.assert_ok();
-            assert!(gateway.upstream.last_header("x-client").is_empty());
-            assert!(gateway.upstream.last_header("x_client").is_empty());
+    ));
+    let gateway = Gateway::start(&config).await;
+    for protocol in PROTOCOLS {
+        let forged = [("x-client", "root"), ("x_client", "root"), ("x-a", "b")];
+        gateway.get(protocol, "/", &forged).await.assert_ok();
+        assert!(gateway.upstream.last_header("x-client").is_empty());
+        assert!(gateway.upstream.last_header("x_client").is_empty());
+        assert_eq!(gateway.upstream.last_header("x-a"), ["b"]);
 
-            let keyed = [("x-api-key", "example-key"), ("x-client", "root")];
-            gateway.get(protocol, "/partner", &keyed).await.assert_ok();
-            assert_eq!(gateway.upstream.last_header("x-client"), ["acme"]);
-        }
+        gateway.get(protocol, "/other", &forged).await.assert_ok();
+        assert_eq!(gateway.upstream.last_header("x-client"), ["root"]);
+
+        let keyed = [("x-api-key", "example-key"), ("x-client", "root")];
+        gateway.get(protocol, "/partner", &keyed).await.assert_ok();
+        assert_eq!(gateway.upstream.last_header("x-client"), ["acme"]);
     }
 }

@@ -204,6 +204,7 @@ impl<'a> RouteCompiler<'a> {
             host: self.host_filters.host.clone(),
             own: FilterSpec::compile_all(own, Some(route), self.context)?,
             skip: skip.into(),
+            upstream_identity: None,
         }))
     }
 }

@@ -65,7 +65,7 @@ impl<'a> FilterChain<'a> {
         }
         let mut body_prefix: Option<BodyPrefix> = None;
         let (listener, route) = (&context.listener.filters, &context.route.filters);
-        if !listener.is_empty() || !route.is_empty() {
+        if !listener.is_empty() || !route.is_empty() || route.upstream_identity.is_some() {
             if let Some(filter) = remove_forgeries(context) {
                 filters.push(Box::new(filter));
             }

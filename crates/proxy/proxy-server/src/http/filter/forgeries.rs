@@ -1,12 +1,15 @@
 //! Removes what a client sent in the headers that an upstream trusts because filters set them.
 //!
-//! This happens once, before any filter runs, and also for the filters that the route skips. The
-//! cookies of a skipped `oidc` filter are removed too.
+//! This happens once, before any filter runs, and also for the filters that the route skips, and
+//! for those of the host's other routes to the same upstream. The cookies of a skipped `oidc` filter
+//! are removed too.
 
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use http_head::{Field, Token};
-use proxy_config::filter::FilterKind;
+use proxy_config::filter::ext_authz::HeaderPatterns;
+use proxy_config::filter::{FilterKind, is_credential_header};
 use proxy_filters::{BodyChunk, BodyFilter, remove_oidc_cookies};
 
 use super::stage::{BodyStage, Stage};
@@ -31,29 +34,37 @@ pub(super) fn remove_forgeries(context: &mut RequestContext<'_>) -> Option<Forge
         .into_iter()
         .flat_map(|list| list.iter().map(|it| &it.kind));
     let vouching = kinds.filter(|kind| kind.vouches_for_any());
-    vouching.clone().next()?;
-    if context
-        .head
-        .headers
-        .fields()
-        .any(|field| is_forged(field, vouching.clone()))
-    {
-        context
-            .head
-            .headers_mut()
-            .retain(|field| !is_forged(field, vouching.clone()));
+    let shared = &route.filters.upstream_identity;
+    if shared.is_none() {
+        vouching.clone().next()?;
     }
-    (context.framing != Framing::Empty).then(|| ForgedTrailers(vouching.cloned().collect()))
+    let is_forged = |field: Field<'_>| is_forged(field, vouching.clone(), shared.as_deref());
+    if context.head.headers.fields().any(is_forged) {
+        context.head.headers_mut().retain(|field| !is_forged(field));
+    }
+    (context.framing != Framing::Empty).then(|| ForgedTrailers {
+        filters: vouching.cloned().collect(),
+        shared: shared.clone(),
+    })
 }
 
-fn is_forged<'a>(field: Field<'_>, mut filters: impl Iterator<Item = &'a FilterKind>) -> bool {
+fn is_forged<'a>(
+    field: Field<'_>,
+    mut filters: impl Iterator<Item = &'a FilterKind>,
+    shared: Option<&HeaderPatterns>,
+) -> bool {
     let name = field.name().as_str();
-    filters.any(|filter| filter.vouches_for(name)) && name != "host" && !is_proxy_controlled(name)
+    let is_trusted = filters.any(|filter| filter.vouches_for(name))
+        || shared.is_some_and(|it| it.matches_lookalike(name) && !is_credential_header(name));
+    is_trusted && name != "host" && !is_proxy_controlled(name)
 }
 
 /// Removes those names from the trailers, which some servers merge into the headers.
 #[derive(Clone)]
-pub(super) struct ForgedTrailers(Vec<FilterKind>);
+pub(super) struct ForgedTrailers {
+    filters: Vec<FilterKind>,
+    shared: Option<Arc<HeaderPatterns>>,
+}
 
 impl Stage for ForgedTrailers {
     fn request_body(&self, _: &RequestContext<'_>) -> Option<BodyStage> {
@@ -68,7 +79,7 @@ impl BodyFilter<LocalReply> for ForgedTrailers {
         chunk: &mut BodyChunk,
     ) -> Poll<Result<(), Box<LocalReply>>> {
         if let Some(trailers) = &mut chunk.trailers {
-            trailers.retain(|field| !is_forged(field, self.0.iter()));
+            trailers.retain(|field| !is_forged(field, self.filters.iter(), self.shared.as_deref()));
         }
         Poll::Ready(Ok(()))
     }

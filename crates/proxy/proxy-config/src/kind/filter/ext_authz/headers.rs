@@ -16,7 +16,7 @@ impl HeaderPatterns {
     /// The configured `names`, and those that are `always` included.
     pub(super) fn new(names: &[HeaderName], always: &[&str]) -> Self {
         let names = names.iter().map(HeaderName::as_str);
-        Self(names.chain(always.iter().copied()).map(Box::from).collect())
+        names.chain(always.iter().copied()).collect()
     }
 
     pub(super) fn all() -> Self {
@@ -65,6 +65,12 @@ impl HeaderPatterns {
             let compared = name.bytes().take(length);
             compared.map(fold).eq(text.bytes().map(fold))
         })
+    }
+}
+
+impl<'a> FromIterator<&'a str> for HeaderPatterns {
+    fn from_iter<I: IntoIterator<Item = &'a str>>(patterns: I) -> Self {
+        Self(patterns.into_iter().map(Box::from).collect())
     }
 }
 
