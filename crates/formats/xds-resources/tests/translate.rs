@@ -572,7 +572,9 @@ fn an_identity_header_is_removed_on_the_other_routes_to_its_upstream() {
          {{ match: {{ path: /b }}, to: other }}, {{ to: web }}]"
     );
     let other = WEB.replace("web", "other");
-    let envoy = translate(Flavor::Envoy, &[EDGE, WEB, &other, &host("shop", &fields)]);
+    let compiled = config(&[EDGE, WEB, &other, &host("shop", &fields)]);
+    // Envoy gets the password hashes only with credentials.
+    let envoy = Translator::new(Flavor::Envoy).translate(&compiled, Some(&Keys("key")));
     let config = RouteConfiguration::decode(routes(&envoy).bytes.clone()).unwrap();
     let removes = config.virtual_hosts[0].routes[..3].iter().map(|route| {
         let mut filters = route.typed_per_filter_config.values();

@@ -112,7 +112,7 @@ mod tests {
 
     use super::*;
 
-    const LOG: &str = "{path: /var/log/a, fields: [status]}";
+    const LOG: &str = "{path: /var/log/a.log, fields: [status]}";
 
     /// The fields that a change of `access_log` removes.
     fn removed(before: &str, after: &str) -> Vec<String> {
@@ -127,15 +127,15 @@ mod tests {
 
     #[test]
     fn a_second_entry_removes_no_field() {
-        assert!(removed(LOG, &format!("[{LOG}, {{path: /var/log/b}}]")).is_empty());
-        assert!(removed(LOG, &format!("[{{path: /var/log/b}}, {LOG}]")).is_empty());
+        assert!(removed(LOG, &format!("[{LOG}, {{path: /var/log/b.log}}]")).is_empty());
+        assert!(removed(LOG, &format!("[{{path: /var/log/b.log}}, {LOG}]")).is_empty());
         let conditions = "{when: [{min_duration: 1s}, {errors: true}]}";
         assert!(removed("{when: {errors: true}}", conditions).is_empty());
     }
 
     #[test]
     fn a_second_entry_hides_no_removal() {
-        let moved = "[{path: /var/log/a}, {path: /var/log/b, fields: [status]}]";
+        let moved = "[{path: /var/log/a.log}, {path: /var/log/b.log, fields: [status]}]";
         assert_eq!(removed(LOG, moved), ["access_log.fields"]);
         assert_eq!(removed(LOG, "none").len(), 2);
         let conditions = "{when: [{min_duration: 1s}, {min_duration: 2s}]}";
