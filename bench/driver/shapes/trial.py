@@ -103,11 +103,13 @@ class Trial:
             time.sleep(self.meter.settle_seconds)
             seconds = time.monotonic() - ended
             idle_rates.append(self.meter.lap(self.process, "idle") / seconds)
-        idle_rate = min(idle_rates)
+        # The round is chosen before the subtraction. Valgrind spends seconds on translating code in the first one,
+        # and the node does little of its idle work meanwhile.
+        work, seconds = min(laps)
         cost = Cost(
             command=self.meter.command_work(runs, prepare, name),
             command_mib=max(run.peak_mib for run in runs),
-            node=max(0, min(work - idle_rate * seconds for work, seconds in laps)),
+            node=max(0, work - min(idle_rates) * seconds),
             node_mib=peak - self.empty_mib,
         )
         # The command's own run may still be on its way to the proxy.

@@ -3,9 +3,8 @@
 # area: changes
 # summary: In a release build, a small change costs at most twice as much beside 3,000 resources of each shape as beside 100
 # needs: root cargo cc ip unshare openssl valgrind=apt:valgrind
-# takes: 40m
+# takes: 20m
 # timeout: 120m
-# alone: it subtracts a node's idle work by the time that has passed, and a starved node does less of it
 #
 # $SKEIN is unoptimised, so this builds what `cargo install` would, unless $SKEIN_RELEASE_BINARY names such a build.
 set -euo pipefail
