@@ -123,3 +123,21 @@ async fn a_name_cannot_be_forged_on_another_route_to_the_same_upstream() {
         assert_eq!(gateway.upstream.last_header("x-client"), ["acme"]);
     }
 }
+
+#[tokio::test(flavor = "local", start_paused = true)]
+async fn another_routes_identity_header_takes_no_credentials_from_a_filter() {
+    let keys = format!("keys: {{ acme: '{}' }}", KeyHash::of(b"example-key"));
+    let config = with_host(&format!(
+        "routes:
+- match: {{ path_prefix: /partner }}
+  filters: [{{ api_key: {{ {keys}, name_header: x-client }} }}]
+  to: api
+- filters: [{{ api_key: {{ {keys}, from: [{{ header: x-client }}] }} }}]
+  to: api"
+    ));
+    let gateway = Gateway::start(&config).await;
+    for protocol in PROTOCOLS {
+        let keyed = [("x-client", "example-key")];
+        gateway.get(protocol, "/", &keyed).await.assert_ok();
+    }
+}

@@ -7,8 +7,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::route::Route;
-use crate::kind::filter::RouteFilters;
+use crate::kind::filter::credentials::Source;
 use crate::kind::filter::ext_authz::HeaderPatterns;
+use crate::kind::filter::{FilterKind, RouteFilters};
 use crate::value::name::ResourceName;
 
 /// Sets [`RouteFilters::upstream_identity`] in the routes that need it.
@@ -26,18 +27,19 @@ pub(super) fn share(routes: &mut [Route]) {
     if trusted.is_empty() {
         return;
     }
-    let mut lists = HashMap::<Vec<ResourceName>, Arc<HeaderPatterns>>::new();
+    let mut previous = None::<Arc<HeaderPatterns>>;
     for route in routes {
-        let trusting = upstreams(route).filter(|it| trusted.contains_key(*it));
-        let trusting = Vec::from_iter(trusting.cloned());
-        if trusting.is_empty() {
+        let names = upstreams(route).filter_map(|it| trusted.get(it)).flatten();
+        let mut names = BTreeSet::from_iter(names.map(String::as_str));
+        // The removal comes before the filters, which would then find no credentials.
+        for read in credential_headers(&route.filters) {
+            names.retain(|it| !HeaderPatterns::from_iter([*it]).matches_lookalike(read));
+        }
+        if names.is_empty() {
             continue;
         }
-        let list = lists.entry(trusting).or_insert_with_key(|upstreams| {
-            let names = upstreams.iter().flat_map(|it| &trusted[it]);
-            let names = BTreeSet::from_iter(names.map(String::as_str));
-            Arc::new(HeaderPatterns::from_iter(names))
-        });
+        previous.take_if(|it| !it.iter().eq(names.iter().copied()));
+        let list = previous.get_or_insert_with(|| Arc::new(HeaderPatterns::from_iter(names)));
         route.filters = Arc::new(RouteFilters {
             upstream_identity: Some(list.clone()),
             ..RouteFilters::clone(&route.filters)
@@ -45,11 +47,38 @@ pub(super) fn share(routes: &mut [Route]) {
     }
 }
 
-/// The route's Clusters and Services. All ports of a Service belong to one program.
+/// The route's Clusters and Services, with its mirrors. All ports of a Service belong to one program.
 fn upstreams(route: &Route) -> impl Iterator<Item = &ResourceName> {
     let targets = route.action.split().into_iter().flat_map(|it| &it.targets);
-    targets.map(|target| match &target.cluster.service {
-        Some(service) => &service.name,
-        None => &target.cluster.name,
+    let mirrors = route.mirror.iter().map(|it| &it.cluster);
+    let clusters = targets.map(|it| &it.cluster).chain(mirrors);
+    clusters.map(|cluster| {
+        cluster
+            .service
+            .as_ref()
+            .map_or(&cluster.name, |it| &it.name)
     })
+}
+
+/// The headers in which the route's filters, and those of its host, look for credentials.
+fn credential_headers(filters: &RouteFilters) -> Vec<&str> {
+    let mut names = Vec::new();
+    for filter in filters.chain(&[]) {
+        let policy = match &filter.kind {
+            FilterKind::ApiKey(settings) => &settings.policy,
+            FilterKind::BasicAuth(settings) => &settings.policy,
+            FilterKind::Jwt(settings) => &settings.policy,
+            FilterKind::ExtAuthz(settings) => {
+                names.extend(settings.request_headers.iter());
+                continue;
+            }
+            _ => continue,
+        };
+        for source in &policy.sources {
+            if let Source::Header { name, .. } = source {
+                names.push(name.as_str());
+            }
+        }
+    }
+    names
 }
