@@ -34,7 +34,8 @@ def apply(node: Node, web_port: int) -> None:
         f"{{kind: Listener, name: echo, bind: ':{ECHO}', protocol: udp, to: echo, idle_timeout: 1s}}",
         f"{{kind: Cluster, name: echo, endpoints: ['{HOST}:{UPSTREAM}']}}",
     ]
-    node.apply("\n---\n".join(documents), "--wait")
+    # Moving the only site to another port is an outage, which is intended here.
+    node.apply("\n---\n".join(documents), "--wait", "--accept-impact")
 
 
 def stored(node: Node, port: int) -> int:
