@@ -155,6 +155,9 @@ impl ChangeFlags {
             // The timer has run since the commit, and may have expired during the wait.
             Some(time) if self.wait.timeout.is_some() => {
                 let rollout = rollout_of(session, version).await;
+                if let Some(ended) = rollout.as_ref().filter(|it| !it.is_active()) {
+                    ended.outcome()?;
+                }
                 let left = time.saturating_sub(committed.elapsed());
                 let estimate = || confirmation_reminder(version, left.as_secs());
                 Some(rollout.as_ref().map_or_else(estimate, Rollout::summary))

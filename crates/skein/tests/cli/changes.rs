@@ -222,6 +222,17 @@ fn after_a_wait_the_reminder_has_the_time_that_remains() {
 }
 
 #[test]
+fn a_change_whose_timer_expires_during_the_wait_fails_the_command() {
+    let (mesh, (_dir, file)) = (mesh(), with_file(CLUSTER));
+    let synced = status(vec![node("n1", v1::ConfigState::Synced, 5)]);
+    mesh.script(|script| script.statuses = [synced].into());
+    let reverted = rollout(RolloutState::Reverted, StageState::Passed);
+    mesh.changes(|script| script.rollouts = [Ok(reverted)].into());
+    let line = format!("apply -f {file} --confirm-within 5m --wait");
+    assert_result(&run_against(&mesh, &line), 1, "was reverted");
+}
+
+#[test]
 fn repeating_a_staged_change_reports_the_roll_out_that_is_still_active() {
     let node = staging_mesh(rollout(RolloutState::Paused, StageState::Running));
     node.changes(|script| {
