@@ -5,7 +5,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::{Mesh, Node, SecureMesh, get, real_timeouts, until, until_some};
+use crate::harness::{Mesh, Node, SecureMesh, Upstream, get, real_timeouts, until, until_some};
 
 const LISTENER: &str = "{kind: Listener, name: web, bind: ':8080', protocol: http}";
 /// The pause between two rounds of requests during a roll-out.
@@ -137,6 +137,40 @@ fn a_plain_change_that_fails_all_traffic_is_committed_only_if_that_is_intended()
     assert_eq!(status(node, "shop.test", "/"), 404);
     mesh.apply(&shop);
     mesh.skein(&["config", "delete", "VirtualHost/site"]).ok();
+}
+
+#[test]
+fn a_plain_change_to_a_port_that_refuses_connections_is_an_outage() {
+    let mesh = Mesh::start(1);
+    let (node, ip) = (&mesh.nodes[0], mesh.subnet.ip(101));
+    let [old, new] = [8000, 8001].map(|port| Upstream::start("app", (ip, port)));
+    let typo = old.config().replace(":8000", ":8002");
+    mesh.apply(&old.config());
+    for _ in 0..200 {
+        assert_eq!(status(node, "shop.test", "/"), 200);
+    }
+    assert_eq!(
+        dry_run(&mesh, &typo, &[], 200)["rows"][0]["effect"],
+        "unknown"
+    );
+    dry_run(&mesh, &new.config(), &[], 200);
+    assert_eq!(new.connections(), 0, "a dry run connects to nothing");
+
+    // On a busy machine, a plain change may stop waiting for the replay.
+    let refused = until_some("a plain change is refused", || {
+        mesh.apply(&old.config());
+        Some(mesh.try_apply(&typo, &[])).filter(|it| it.code != 0)
+    });
+    let row = format!("503: Cluster/all refuses connections at {ip}:8002");
+    let refused = refused.exits(1);
+    assert!(refused.stdout.contains(&row), "{}", refused.stdout);
+    assert_eq!(status(node, "shop.test", "/"), 200);
+
+    mesh.apply(&new.config());
+    assert_eq!(new.requests(), 0);
+    mesh.try_apply(&typo, &["--wait", "--accept-impact"]).ok();
+    assert_eq!(status(node, "shop.test", "/"), 503);
+    mesh.apply(&old.config());
 }
 
 #[test]

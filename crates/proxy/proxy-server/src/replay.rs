@@ -7,7 +7,8 @@
 //! - `trace`: what one config does with one shape.
 //! - [`request`]: matching on a request of which some values are unknown.
 //! - [`filters`], [`routing`], [`listener`], [`call`]: the steps that fill in a trace.
-//! - [`upstream`], [`files`], [`redirect`], [`doubts`], [`compare`]: how two traces differ.
+//! - [`refusal`], [`upstream`], [`files`], [`redirect`], [`doubts`], [`compare`]: how two traces
+//!   differ.
 //! - [`limits`]: the demand on each bucket of a rate limit.
 //! - [`rows`]: sums the differences up.
 
@@ -19,6 +20,7 @@ mod filters;
 mod limits;
 mod listener;
 mod redirect;
+mod refusal;
 mod request;
 mod routing;
 mod rows;

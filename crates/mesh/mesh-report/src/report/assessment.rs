@@ -1,6 +1,7 @@
 //! A proposed change as a node receives it, and its impact on the traffic of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use model::ConfigRevision;
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,8 @@ pub struct Proposal {
     pub revision_min: ConfigRevision,
     /// The new JSON of each changed resource, by key; `None` deletes it.
     pub changes: BTreeMap<String, Option<String>>,
+    /// How long the node may spend on connecting to endpoints that take over traffic.
+    pub connect_time: Duration,
 }
 
 /// What a change would do to the recent traffic of the mesh.

@@ -41,12 +41,15 @@ const THOROUGH: Budget = Budget {
     time: Duration::from_secs(10),
     timeout_share: 0.6,
     bytes: 3 << 20,
+    // A staged node tests its new endpoints later. A dry run is not audited, so it must not scan ports.
+    connect_time: Duration::ZERO,
 };
 /// For any other change. Its impact on traffic refuses it only if that is an outage.
 const QUICK: Budget = Budget {
     time: Duration::from_millis(300),
     timeout_share: 0.2,
     bytes: 256 << 10,
+    connect_time: Duration::from_millis(100),
 };
 /// The changed resources that an assessment names.
 const RESOURCES_MAX: usize = 10;
@@ -61,6 +64,8 @@ struct Budget {
     timeout_share: f64,
     /// The size of one node's proposal.
     bytes: usize,
+    /// The part of `time` for connecting to new endpoints.
+    connect_time: Duration,
 }
 
 /// Assesses the change of one call.
@@ -201,6 +206,7 @@ impl Assessor {
             before: readable_by_0_6(validated.before.resources()),
             after: readable_by_0_6(validated.after.resources()),
             revision_min,
+            connect_time: budget.connect_time,
             agents_get_all_secrets: migration::agents_get_all_secrets(image),
             bytes_max: budget.bytes,
             deadline: start + time / 2,

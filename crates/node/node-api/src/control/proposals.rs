@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mesh_report::report::Proposal;
 use model::ConfigRevision;
@@ -34,6 +35,7 @@ pub(crate) struct Proposer {
     pub(crate) before: ConfigSet,
     pub(crate) after: ConfigSet,
     pub(crate) revision_min: ConfigRevision,
+    pub(crate) connect_time: Duration,
     /// See [`SelectorTerms::agents_get_all_secrets`].
     pub(crate) agents_get_all_secrets: bool,
     /// The size of one node's proposal.
@@ -115,6 +117,7 @@ impl Proposer {
         let request = ProposalRequest::from(Proposal {
             revision_min: self.revision_min,
             changes,
+            connect_time: self.connect_time,
         });
         match request.json.len() <= self.bytes_max {
             true => Ok(Arc::new(request)),
@@ -134,8 +137,6 @@ fn without_ciphertexts(resource: &Resource) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use model::NodeName;
     use proxy_config::parse_documents;
 
@@ -147,6 +148,7 @@ mod tests {
             before: config(before),
             after: config(after),
             revision_min: ConfigRevision(0),
+            connect_time: Duration::ZERO,
             agents_get_all_secrets: false,
             bytes_max: 1 << 20,
             deadline: Instant::now() + Duration::from_secs(3600),

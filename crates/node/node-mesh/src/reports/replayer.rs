@@ -78,13 +78,13 @@ impl Replayer {
         // Blocking work outlives a caller that times out, so a task holds the permit.
         let replaying = tokio::spawn(async move {
             let _permit = permit;
-            let old = Arc::clone(&active.compiled.config);
+            let (old, connect_time) = (Arc::clone(&active.compiled.config), proposal.connect_time);
             let new = blocking::run(move || proposed(&active.compiled, &proposal, &self.target));
             let new = new.await?.config;
             let instances = restarts::predict(&instances, &old, &new);
             Ok(NodeImpact {
                 instances,
-                ..self.proxy.impact(old, new).await
+                ..self.proxy.impact(old, new, connect_time).await
             })
         });
         replaying.await.map_err(|_| ReplayError::Panicked)?

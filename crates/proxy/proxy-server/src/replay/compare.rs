@@ -284,10 +284,10 @@ impl Comparison<'_> {
 
     fn forwarded(&self, split: &Split) -> Vec<Difference> {
         let share = |weight: u32| f64::from(weight) / f64::from(split.total);
-        let is_empty = |target| self.upstreams.has_endpoints(target) == Some(false);
+        let unserved = |target| self.upstreams.unserved(target, self.served, self.new);
         let empty: f64 = split
             .shares()
-            .filter(|(it, _)| is_empty(it))
+            .filter(|(it, _)| unserved(it).is_some())
             .map(|(_, weight)| share(weight))
             .sum();
         let served: f64 = self.served.iter().map(|it| it.share).sum();
@@ -295,8 +295,8 @@ impl Comparison<'_> {
         let difference = |(target, weight)| {
             let (target, share): (&SplitTarget, _) = (target, share(weight));
             let name = resource(&target.cluster, target.subset.as_ref());
-            if is_empty(target) {
-                let text = format!("{name} has no endpoints");
+            if let Some(reason) = unserved(target) {
+                let text = format!("{name} {reason}");
                 let failure = match self.new.route {
                     Some(_) => Failure::status(503, &text),
                     None => Failure::new(Outcome::Error, Scope::Request, text),

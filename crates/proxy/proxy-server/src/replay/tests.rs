@@ -8,7 +8,7 @@ use mesh_report::impact::Replays;
 use mesh_report::report::{Arrivals, Effect};
 use model::ConfigRevision;
 use proptest::prelude::*;
-use proxy_config::compiled::{Cluster, Files, Listener, TargetNode};
+use proxy_config::compiled::{Cluster, Endpoint, Files, Listener, TargetNode};
 use proxy_config::{compile, parse_documents};
 
 use super::*;
@@ -25,12 +25,16 @@ const BASE: &str = "\
 {kind: Cluster, name: next, endpoints: ['10.0.0.3:1']}
 {kind: Cluster, name: empty, service: nothing}";
 
-/// Has valid certificates, and has discovered no endpoints.
+/// Has valid certificates, and has discovered no endpoints. Port 7 refuses connections.
 struct Node(Arc<CompiledConfig>);
 
 impl NodeState for Node {
     fn file(&self, _: &Arc<Files>, _: FileName) -> Result<FileInfo, FileError> {
         Err(FileError::NotFound)
+    }
+
+    fn refuses(&self, _: &Cluster, endpoint: &Endpoint) -> bool {
+        endpoint.address.port() == 7
     }
 
     fn start_page(&self, _: &Arc<Files>) -> Option<String> {
@@ -252,12 +256,29 @@ fn routes_fail_move_or_cannot_be_judged() {
         to: app, timeout: 1s => Unknown 100 a timeout
         to: app, timeout: 5m =>";
     check(&shape, BASE, "to: app", cases);
+}
+
+#[test]
+fn traffic_fails_if_all_new_endpoints_refuse_connections() {
+    let shape = Shape::http("a/", &[]);
+    let cases = "
+        2:9'] => Unknown 100 Cluster/app has new endpoints
+        2:7'] => Fails 100 503: Cluster/app refuses connections at 10.0.0.2:7
+        2:7', '10.0.0.4:7'] => Fails 100 503
+        2:7', '10.0.0.4:9'] => Unknown 100
+        2:7', 'other.test:7'] => Unknown 100";
+    check(&shape, BASE, "2:1']", cases);
+    let stopped = BASE.replace("2:1", "2:7");
     check(
         &shape,
-        BASE,
-        "2:1",
-        "2:9 => Unknown 100 Cluster/app has new endpoints",
+        &stopped,
+        "2:7']",
+        "2:7', '10.0.0.4:7'] => Unknown 100",
     );
+    let unused = BASE.replace("3:1", "3:7");
+    check(&shape, &unused, "to: app", "to: next => Fails 100 503");
+    let own = format!("{BASE}\n{{kind: Listener, name: own, bind: ':7', protocol: tcp, to: next}}");
+    check(&shape, &own, "2:1", "2:7 => Unknown 100");
 }
 
 #[test]

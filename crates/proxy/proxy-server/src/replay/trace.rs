@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use mesh_report::report::{FlowKey, Outcome};
 use proxy_config::compiled::{
-    Cluster, CompiledConfig, Files, Listener, Route, Service, ServicePort, Split, Via,
+    Cluster, CompiledConfig, Endpoint, Files, Listener, Route, Service, ServicePort, Split, Via,
 };
 use proxy_config::filter::FilterConfig;
 use proxy_filters::predict::Prediction;
@@ -26,6 +26,9 @@ pub(crate) trait NodeState {
 
     /// The running cluster with this key, including its discovered endpoints.
     fn cluster(&self, key: &str) -> Option<Arc<Cluster>>;
+
+    /// Whether a connection of `cluster` to `endpoint` is known to be refused.
+    fn refuses(&self, cluster: &Cluster, endpoint: &Endpoint) -> bool;
 
     /// How this node's disk would serve `name`.
     fn file(&self, files: &Arc<Files>, name: FileName) -> Result<FileInfo, FileError>;

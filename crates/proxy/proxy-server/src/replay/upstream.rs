@@ -1,4 +1,4 @@
-//! What is known about a cluster without connecting to it.
+//! What is known about a cluster without sending it a request.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -9,7 +9,9 @@ use proxy_config::compiled::{
     SubsetFallback,
 };
 
+use super::refusal::refusing_endpoint;
 use super::trace::{End, NodeState, Trace};
+use crate::sample::shape::Payload;
 
 /// A share of the traffic that succeeds today. A local reply has no cluster.
 pub(super) struct Served {
@@ -25,6 +27,8 @@ pub(super) struct Upstreams<'a> {
     node: &'a dyn NodeState,
     has_endpoints: Cache<(*const Cluster, Option<Labels>), Option<bool>>,
     untested: Cache<[*const Cluster; 2], Option<&'static str>>,
+    /// By the new cluster, and then those that have the traffic today.
+    refusing: Cache<Vec<*const Cluster>, Option<String>>,
 }
 
 type Cache<K, V> = RefCell<HashMap<K, V>>;
@@ -41,6 +45,7 @@ impl<'a> Upstreams<'a> {
             node,
             has_endpoints: Cache::default(),
             untested: Cache::default(),
+            refusing: Cache::default(),
         }
     }
 
@@ -89,6 +94,35 @@ impl<'a> Upstreams<'a> {
                 };
                 proxy_filters::predict::any([has(subset.as_ref().unwrap_or(&any)), fallback])
             })
+    }
+
+    /// Why the new config cannot serve the traffic that it sends to `target`.
+    pub(super) fn unserved(
+        &self,
+        target: &SplitTarget,
+        served: &[Served],
+        new: &Trace<'_>,
+    ) -> Option<String> {
+        if self.has_endpoints(target) == Some(false) {
+            return Some("has no endpoints".to_owned());
+        }
+        let cluster = &target.cluster;
+        let today = served.iter().filter_map(|it| it.cluster.as_ref());
+        if cluster.service.is_some()
+            || matches!(new.shape.payload, Payload::Udp)
+            || today.clone().any(|it| Arc::ptr_eq(it, cluster))
+        {
+            return None;
+        }
+        let key = [cluster]
+            .into_iter()
+            .chain(today.clone())
+            .map(Arc::as_ptr)
+            .collect();
+        let mut cache = self.refusing.borrow_mut();
+        let found = cache.entry(key);
+        let found = found.or_insert_with(|| refusing_endpoint(cluster, today, new));
+        Some(format!("refuses connections at {}", found.as_ref()?))
     }
 
     /// The endpoints that a running cluster has found with the same lookups.

@@ -9,6 +9,7 @@ mod generate;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mesh_report::report::{Effect, ImpactRow, Outcome};
 use proxy_config::compiled::{Cluster, CompiledConfig, Endpoint, Route};
@@ -124,7 +125,10 @@ impl Fixture {
             // This empties the sample, so that the impact is that of one request.
             self.proxy.server.apply(unsampled.clone()).await;
             let is_sampled = self.send(&permissive, &request).await.is_forwarded;
-            let impact = self.proxy.server.impact(permissive.clone(), config.clone());
+            let impact =
+                self.proxy
+                    .server
+                    .impact(permissive.clone(), config.clone(), Duration::ZERO);
             let rows = impact.await.rows;
             let observed = self.send(&config, &request).await;
             self.proxy.server.file_roots().refresh().await;
@@ -385,7 +389,11 @@ async fn the_replay_guards_an_escaped_slash_with_the_routes_that_the_sample_show
         is_http2: false,
     };
     assert!(fixture.send(&old, &request).await.is_forwarded);
-    let impact = fixture.proxy.server.impact(old, new.clone()).await;
+    let impact = fixture
+        .proxy
+        .server
+        .impact(old, new.clone(), Duration::ZERO)
+        .await;
     assert_eq!((impact.total, &impact.rows[..]), (1, &[][..]));
     assert!(fixture.send(&new, &request).await.is_forwarded);
 }
@@ -414,10 +422,13 @@ async fn the_replay_refuses_a_file_that_is_protected_under_another_path() {
     // The sample lacks this header, so a failure would be a false alarm.
     let by_header = site("path: /index.html, headers: [{name: x-team, exact: red, invert: true}]");
     let server = &fixture.proxy.server;
-    let rows = server.impact(old.clone(), by_header.clone()).await.rows;
+    let rows = server
+        .impact(old.clone(), by_header.clone(), Duration::ZERO)
+        .await
+        .rows;
     assert!(rows.iter().all(|it| it.effect != Effect::Fails), "{rows:?}");
 
-    let rows = server.impact(old, new.clone()).await.rows;
+    let rows = server.impact(old, new.clone(), Duration::ZERO).await.rows;
     assert_eq!(fixture.send(&by_header, &request).await.status, 200);
     let observed = fixture.send(&new, &request).await;
     assert_eq!(observed.status, 403);

@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use mesh_report::report::Effect;
+use proxy_config::DnsName;
 use proxy_config::compiled::{DiscoveryTarget, Endpoint, EndpointSource, ResourceName};
 use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -10,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-use crate::harness::{Backend, TIMEOUT, TestProxy, fresh_address, ok, status};
+use crate::harness::{Backend, TIMEOUT, TestProxy, compiled, fresh_address, ok, status};
 
 const EDGE: &str = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
     ---\nkind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes:\n  - to: web\n    \
@@ -312,4 +314,41 @@ async fn a_tcp_session_outlives_its_endpoint() {
         .unwrap()
         .unwrap();
     assert_eq!(&byte, b"z");
+}
+
+#[tokio::test]
+async fn a_wrong_port_of_a_resolved_name_is_predicted_to_fail() {
+    let backend = Backend::with_body("hi").await;
+    let (ip, port) = (backend.address.ip(), backend.address.port());
+    let listener = EDGE.replace("EDGE", &fresh_address().to_string());
+    let config = |port: u16| {
+        let endpoints = format!("endpoints: ['app.test:{port}']");
+        listener.replace("service: shop", &endpoints)
+    };
+    let proxy = TestProxy::start(&config(port)).await;
+    let name = "app.test".into();
+    let name = DnsName::Host { name, port };
+    let resolved = Endpoint {
+        source: EndpointSource::Resolved(name.clone()),
+        ..endpoint(backend.address)
+    };
+    let found = (DiscoveryTarget::Name(name), Arc::from([resolved]));
+    proxy.server.set_discovered([found]);
+    wait_for_responses(&proxy, 200, "hi").await;
+
+    // A socket that is only bound refuses connections, and keeps its port from other tests.
+    let bound = || {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind((ip, 0).into()).unwrap();
+        socket
+    };
+    let (closed, open) = (bound(), bound().listen(1).unwrap());
+    for (address, effect) in [
+        (closed.local_addr(), Effect::Fails),
+        (open.local_addr(), Effect::Unknown),
+    ] {
+        let [old, new] = [port, address.unwrap().port()].map(|it| compiled(&config(it)));
+        let rows = proxy.server.impact(old, new, TIMEOUT).await.rows;
+        assert_eq!(Vec::from_iter(rows.iter().map(|it| it.effect)), [effect]);
+    }
 }

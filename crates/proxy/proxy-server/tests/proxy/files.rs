@@ -159,7 +159,7 @@ async fn a_path_leads_to_a_file_an_index_or_a_fallback() {
         let rows = site
             .proxy
             .server
-            .impact(compiled(&site.config), new)
+            .impact(compiled(&site.config), new, Duration::ZERO)
             .await
             .rows;
         let fails = rows
@@ -206,7 +206,12 @@ async fn a_lost_file_is_predicted_to_fail_unless_no_page_needs_it() {
         (refuse("/app.1a.js"), "GET a/app.1a.js"),
     ] {
         let (old, new) = (compiled(&site.config), compiled(&new));
-        let rows = site.proxy.server.impact(old, new).await.rows;
+        let rows = site
+            .proxy
+            .server
+            .impact(old, new, Duration::ZERO)
+            .await
+            .rows;
         let failing = rows.iter().filter(|it| it.effect == Effect::Fails);
         let traffic: String = failing.map(|it| &*it.traffic).collect();
         assert!(!rows.is_empty() && traffic == expected, "{rows:#?}");

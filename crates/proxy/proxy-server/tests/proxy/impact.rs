@@ -1,5 +1,7 @@
 //! The predicted impact of a config, compared with what the proxy then does.
 
+use std::time::Duration;
+
 use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -11,7 +13,10 @@ use crate::harness::{Backend, Client, TestProxy, compiled, fresh_address};
 use crate::pki::{Authority, try_connect};
 
 async fn impact(proxy: &TestProxy, old: &str, new: &str) -> NodeImpact {
-    proxy.server.impact(compiled(old), compiled(new)).await
+    proxy
+        .server
+        .impact(compiled(old), compiled(new), Duration::ZERO)
+        .await
 }
 
 fn site(listener: &str, backend: &Backend) -> String {

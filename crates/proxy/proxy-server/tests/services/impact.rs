@@ -1,5 +1,7 @@
 //! The predicted impact of a config on service calls.
 
+use std::time::Duration;
+
 use mesh_report::report::Effect;
 
 use crate::harness::{Backend, TestProxy, compiled};
@@ -8,7 +10,7 @@ use crate::support::{Mesh, SERVICES, expect, greeter};
 async fn failures(node: &TestProxy, new: &str) -> Vec<String> {
     let rows = node
         .server
-        .impact(compiled(SERVICES), compiled(new))
+        .impact(compiled(SERVICES), compiled(new), Duration::ZERO)
         .await
         .rows;
     assert!(rows.iter().all(|it| it.effect == Effect::Fails), "{rows:?}");

@@ -2,20 +2,24 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mesh_report::report::NodeImpact;
-use proxy_config::compiled::{CertificateSource, Cluster, CompiledConfig, Files, Listener};
+use proxy_config::compiled::{
+    CertificateSource, Cluster, CompiledConfig, Endpoint, Files, Listener,
+};
 use tls::{Leaf, PemSource};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout};
 
 use super::ProxyServer;
 use crate::certificates::managed::ManagedCertificates;
-use crate::cluster::SharedClusters;
+use crate::cluster::{LocalDialer, SharedClusters};
 use crate::files::error::FileError;
 use crate::files::name::FileName;
 use crate::files::node::{FileInfo, NodeFiles};
@@ -25,8 +29,14 @@ use crate::sample::merge;
 
 impl ProxyServer {
     /// What replacing the config `old` with `new` would do to the traffic of the last 15 minutes.
-    /// Nothing is sent to an upstream, and no private key is read.
-    pub async fn impact(&self, old: Arc<CompiledConfig>, new: Arc<CompiledConfig>) -> NodeImpact {
+    /// No private key is read, and no data is sent to an upstream. It spends up to `connect_time`
+    /// on connecting to endpoints that take over traffic.
+    pub async fn impact(
+        &self,
+        old: Arc<CompiledConfig>,
+        new: Arc<CompiledConfig>,
+        connect_time: Duration,
+    ) -> NodeImpact {
         let mut samples = Vec::new();
         for worker in &self.workers {
             let (reply, sample) = oneshot::channel();
@@ -40,6 +50,8 @@ impl ProxyServer {
             listeners: RefCell::default(),
             files: self.files.clone(),
             is_disk_stalled: Cell::new(false),
+            dialer: self.local_dialer(),
+            connect_time: Cell::new(connect_time),
         };
         let replaying = spawn_blocking(move || Some(replay(&merge(samples)?, &old, &new, &node)));
         replaying.await.ok().flatten().unwrap_or_default()
@@ -55,6 +67,9 @@ struct LiveNode {
     files: Arc<NodeFiles>,
     /// A lookup has timed out, so no more are made.
     is_disk_stalled: Cell<bool>,
+    dialer: LocalDialer,
+    /// The time that remains for connections.
+    connect_time: Cell<Duration>,
 }
 
 struct ListenerCertificates {
@@ -77,6 +92,21 @@ impl NodeState for LiveNode {
                 .cluster
                 .clone(),
         )
+    }
+
+    fn refuses(&self, cluster: &Cluster, endpoint: &Endpoint) -> bool {
+        let (time, started) = (self.connect_time.get(), Instant::now());
+        if time.is_zero() {
+            return false;
+        }
+        let dialer = self.dialer.for_cluster(&cluster.key);
+        let connecting = dialer.connect(endpoint.address, endpoint.socket.as_deref());
+        let result = Handle::current().block_on(async { timeout(time, connecting).await });
+        self.connect_time
+            .set(time.saturating_sub(started.elapsed()));
+        // A Unix socket that does not exist is `NotFound`.
+        let refusals = [ErrorKind::ConnectionRefused, ErrorKind::NotFound];
+        matches!(result, Ok(Err(error)) if refusals.contains(&error.kind()))
     }
 
     fn file(&self, files: &Arc<Files>, name: FileName) -> Result<FileInfo, FileError> {

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::time::Duration;
 
 use mesh_report::report::Effect;
 
@@ -116,7 +117,7 @@ async fn links_can_be_confined_to_the_root() {
     let impact = site
         .proxy
         .server
-        .impact(compiled(&open), compiled(&confined));
+        .impact(compiled(&open), compiled(&confined), Duration::ZERO);
     let rows = impact.await.rows;
     assert!(
         rows.iter().any(|row| row.effect == Effect::Fails),
