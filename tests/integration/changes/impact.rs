@@ -161,11 +161,20 @@ fn a_plain_change_to_a_port_that_refuses_connections_is_an_outage() {
         mesh.apply(&old.config());
         Some(mesh.try_apply(&typo, &[])).filter(|it| it.code != 0)
     });
-    let row = format!("503: Cluster/all refuses connections at {ip}:8002");
+    let row = "503: Cluster/all refuses connections";
     let refused = refused.exits(1);
-    assert!(refused.stdout.contains(&row), "{}", refused.stdout);
+    assert!(refused.stdout.contains(row), "{}", refused.stdout);
     assert_eq!(status(node, "shop.test", "/"), 200);
 
+    let inner = format!(
+        "{}---\n{{kind: Listener, name: inner, bind: ':8003', protocol: tcp, to: app}}\n---\n\
+         {{kind: Cluster, name: app, endpoints: ['{}']}}",
+        old.config()
+            .replace(&old.address.to_string(), &node.address(8003).to_string()),
+        old.address
+    );
+    mesh.apply(&inner);
+    assert_eq!(status(node, "shop.test", "/"), 200);
     mesh.apply(&new.config());
     assert_eq!(new.requests(), 0);
     mesh.try_apply(&typo, &["--wait", "--accept-impact"]).ok();

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use proxy_config::analysis::IndexedSet;
 use proxy_config::migration::{migrate, readable_by_0_6, source_edition};
 use proxy_config::resource::Spec;
-use proxy_config::{Change, ResourceId};
+use proxy_config::{Change, Kind, ResourceId};
 use proxy_inspect::access::{Opening, opened};
 use proxy_syntax::Diagnostic;
 use rollout::Accepted;
@@ -202,11 +202,18 @@ impl Assessor {
             Instant::now(),
             share.unwrap_or(budget.time).min(budget.time),
         );
+        let (before, after) = (validated.before.resources(), validated.after.resources());
+        // A changed Listener may be the new endpoint, and is not open yet.
+        let changes_listener = (after.changed_since(before)).any(|it| it.kind == Kind::Listener);
         let proposer = Proposer {
-            before: readable_by_0_6(validated.before.resources()),
-            after: readable_by_0_6(validated.after.resources()),
+            before: readable_by_0_6(before),
+            after: readable_by_0_6(after),
             revision_min,
-            connect_time: budget.connect_time,
+            connect_time: if changes_listener {
+                Duration::ZERO
+            } else {
+                budget.connect_time
+            },
             agents_get_all_secrets: migration::agents_get_all_secrets(image),
             bytes_max: budget.bytes,
             deadline: start + time / 2,

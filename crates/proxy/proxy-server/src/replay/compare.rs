@@ -284,7 +284,8 @@ impl Comparison<'_> {
 
     fn forwarded(&self, split: &Split) -> Vec<Difference> {
         let share = |weight: u32| f64::from(weight) / f64::from(split.total);
-        let unserved = |target| self.upstreams.unserved(target, self.served, self.new);
+        let traces = [self.old, self.new];
+        let unserved = |target| self.upstreams.unserved(target, self.served, traces);
         let empty: f64 = split
             .shares()
             .filter(|(it, _)| unserved(it).is_some())

@@ -7,29 +7,23 @@ use std::sync::Arc;
 use proxy_config::DnsName;
 use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, EndpointSource};
 
-use super::trace::Trace;
+use super::trace::NodeState;
 
-/// Describes one endpoint of `cluster` if all of them refuse connections. A cluster that keeps an
-/// endpoint of those `serving` the traffic today is not dialed, because the change did not break it.
-pub(super) fn refusing_endpoint<'a>(
+/// Whether all endpoints of `cluster` refuse connections. A cluster that keeps an endpoint of those
+/// `serving` the traffic today is not dialed, because the change did not break that one.
+pub(super) fn refuses_connections<'a>(
     cluster: &Cluster,
     serving: impl Iterator<Item = &'a Arc<Cluster>>,
-    new: &Trace<'_>,
-) -> Option<String> {
-    let running: Vec<Arc<Cluster>> = serving.filter_map(|it| new.node.cluster(&it.key)).collect();
+    node: &dyn NodeState,
+) -> bool {
+    let running: Vec<Arc<Cluster>> = serving.filter_map(|it| node.cluster(&it.key)).collect();
     let today = Vec::from_iter(running.iter().flat_map(|it| it.endpoints.iter()));
-    let endpoints = endpoints(cluster, &today)?;
     let known: HashSet<SocketAddr> = today.iter().map(|it| it.address).collect();
-    // The same change may open a listener at the endpoint's address.
-    let ports: HashSet<u16> = (new.config.listeners.values().map(|it| it.bind.port())).collect();
-    let is_excused =
-        |it: &Endpoint| known.contains(&it.address) || ports.contains(&it.address.port());
-    if endpoints.iter().any(is_excused) {
-        return None;
-    }
-    let all_refuse = endpoints.iter().all(|it| new.node.refuses(cluster, it));
-    let first = endpoints.first().filter(|_| all_refuse)?;
-    Some(first.label())
+    endpoints(cluster, &today).is_some_and(|all| {
+        !all.is_empty()
+            && all.iter().all(|it| !known.contains(&it.address))
+            && all.iter().all(|it| node.refuses(cluster, it))
+    })
 }
 
 /// All endpoints of `cluster`, or `None` if it needs a lookup that `today` has no result for.

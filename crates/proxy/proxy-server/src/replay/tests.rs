@@ -263,7 +263,7 @@ fn traffic_fails_if_all_new_endpoints_refuse_connections() {
     let shape = Shape::http("a/", &[]);
     let cases = "
         2:9'] => Unknown 100 Cluster/app has new endpoints
-        2:7'] => Fails 100 503: Cluster/app refuses connections at 10.0.0.2:7
+        2:7'] => Fails 100 503: Cluster/app refuses connections
         2:7', '10.0.0.4:7'] => Fails 100 503
         2:7', '10.0.0.4:9'] => Unknown 100
         2:7', 'other.test:7'] => Unknown 100";
@@ -277,8 +277,18 @@ fn traffic_fails_if_all_new_endpoints_refuse_connections() {
     );
     let unused = BASE.replace("3:1", "3:7");
     check(&shape, &unused, "to: app", "to: next => Fails 100 503");
-    let own = format!("{BASE}\n{{kind: Listener, name: own, bind: ':7', protocol: tcp, to: next}}");
-    check(&shape, &own, "2:1", "2:7 => Unknown 100");
+}
+
+#[test]
+fn the_traffic_of_another_namespace_causes_no_connection() {
+    let team = "\
+{kind: Defaults, namespaces: [{name: team, hosts: [a]}]}
+{kind: Cluster, namespace: team, name: own, endpoints: ['10.0.0.5:7']}
+{kind: VirtualHost, namespace: team, name: site, domains: [a], routes: [{to: own}]}";
+    let old = BASE.replace("[a]", "['*']");
+    let rows = impact(&[Shape::http("a/", &[])], &old, &format!("{old}\n{team}")).rows;
+    let outcomes = Vec::from_iter(rows.iter().map(|it| it.after.as_str()));
+    assert_eq!(outcomes, ["Cluster/team/own has new endpoints"]);
 }
 
 #[test]

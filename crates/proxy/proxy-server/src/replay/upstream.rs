@@ -9,7 +9,7 @@ use proxy_config::compiled::{
     SubsetFallback,
 };
 
-use super::refusal::refusing_endpoint;
+use super::refusal::refuses_connections;
 use super::trace::{End, NodeState, Trace};
 use crate::sample::shape::Payload;
 
@@ -28,7 +28,7 @@ pub(super) struct Upstreams<'a> {
     has_endpoints: Cache<(*const Cluster, Option<Labels>), Option<bool>>,
     untested: Cache<[*const Cluster; 2], Option<&'static str>>,
     /// By the new cluster, and then those that have the traffic today.
-    refusing: Cache<Vec<*const Cluster>, Option<String>>,
+    refusing: Cache<Vec<*const Cluster>, bool>,
 }
 
 type Cache<K, V> = RefCell<HashMap<K, V>>;
@@ -101,28 +101,26 @@ impl<'a> Upstreams<'a> {
         &self,
         target: &SplitTarget,
         served: &[Served],
-        new: &Trace<'_>,
-    ) -> Option<String> {
+        traces: [&Trace<'_>; 2],
+    ) -> Option<&'static str> {
         if self.has_endpoints(target) == Some(false) {
-            return Some("has no endpoints".to_owned());
+            return Some("has no endpoints");
         }
-        let cluster = &target.cluster;
+        let (cluster, [old, new]) = (&target.cluster, traces);
         let today = served.iter().filter_map(|it| it.cluster.as_ref());
-        if cluster.service.is_some()
+        // A connection would show the writer of the new route that another namespace has this traffic.
+        if old.owner() != new.owner()
+            || cluster.service.is_some()
             || matches!(new.shape.payload, Payload::Udp)
             || today.clone().any(|it| Arc::ptr_eq(it, cluster))
         {
             return None;
         }
-        let key = [cluster]
-            .into_iter()
-            .chain(today.clone())
-            .map(Arc::as_ptr)
-            .collect();
+        let key = [cluster].into_iter().chain(today.clone()).map(Arc::as_ptr);
         let mut cache = self.refusing.borrow_mut();
-        let found = cache.entry(key);
-        let found = found.or_insert_with(|| refusing_endpoint(cluster, today, new));
-        Some(format!("refuses connections at {}", found.as_ref()?))
+        let found = cache.entry(key.collect());
+        let refuses = *found.or_insert_with(|| refuses_connections(cluster, today, self.node));
+        refuses.then_some("refuses connections")
     }
 
     /// The endpoints that a running cluster has found with the same lookups.
