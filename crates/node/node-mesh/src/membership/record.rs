@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use model::{MeshId, NodeId};
 use store_raft::{Member, RaftStatus};
 use store_server::{JoinError, is_duplicate};
+use tokio::sync::watch;
 
 use crate::membership::Membership;
 use crate::membership::rejoin::other_peers;
@@ -30,8 +31,26 @@ pub(super) fn was_member(status: &RaftStatus) -> bool {
     status.is_member() || (status.mesh_id.is_some() && status.last_log > 0)
 }
 
+/// Waits until there has been no leader for `limit`, and calls `on_leader` whenever there is one
+/// again. Fails if the store stops.
+async fn leaderless_for(
+    status: &mut watch::Receiver<RaftStatus>,
+    limit: Duration,
+    on_leader: impl Fn(),
+) -> Result<(), watch::error::RecvError> {
+    loop {
+        match tokio::time::timeout(limit, status.wait_for(|it| it.leader.is_some())).await {
+            Ok(found) => drop(found?),
+            Err(_) => return Ok(()),
+        }
+        on_leader();
+        status.wait_for(|it| it.leader.is_none()).await?;
+    }
+}
+
 impl Membership {
-    /// Updates this node's member record and monitors its membership. Returns if it is removed.
+    /// Updates this node's member record and monitors its membership. Returns if it is removed, or if
+    /// the store stops.
     pub(super) async fn maintain_record(&self) {
         let member = self.info.member();
         // Update the record only once per start, so that an operator's later changes are kept.
@@ -41,17 +60,12 @@ impl Membership {
             let current = status.borrow_and_update().clone();
             recorded |= current.member(member.id) == Some(&member);
             if recorded {
-                if current.leader.is_some() {
-                    self.set_error(None);
-                    let lost = status.wait_for(|current| current.leader.is_none()).await;
-                    if lost.is_err() {
-                        return;
-                    }
-                }
-                let has_leader = status.wait_for(|current| current.leader.is_some());
                 let limit = LEADERLESS_TIMEOUT.max(2 * self.info.options.timings.election_max);
-                if tokio::time::timeout(limit, has_leader).await.is_ok() {
-                    continue;
+                let lost = leaderless_for(&mut status, limit, || {
+                    self.set_error(None);
+                });
+                if lost.await.is_err() {
+                    return;
                 }
             }
             let Some(mesh) = current.mesh_id else { return };
@@ -160,5 +174,19 @@ impl Membership {
         let results = join_all(checks).await;
         addresses.retain(|id, _| !results.contains(&Some(*id)));
         !results.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stopped_store_ends_the_wait_for_a_leader() {
+        let (store, mut status) = watch::channel(RaftStatus::not_open(NodeId(1), None));
+        let mut wait = async || leaderless_for(&mut status, LEADERLESS_TIMEOUT, || ()).await;
+        assert!(wait().await.is_ok());
+        drop(store);
+        assert!(wait().await.is_err());
     }
 }
