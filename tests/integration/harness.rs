@@ -4,6 +4,7 @@
 //! ports. Everything that a test starts stops with it.
 
 mod certificates;
+mod client;
 mod dns;
 mod http;
 mod https;

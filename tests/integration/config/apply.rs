@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use store_api::mvccpb::KeyValue;
 
 use crate::harness::{Mesh, Traffic, Upstream, get, request, skein, until};
 
@@ -25,11 +26,10 @@ fn cluster(name: &str, upstream: &Upstream) -> String {
 }
 
 /// Returns the config revision and all stored resources.
-fn stored(mesh: &Mesh) -> (u64, Value) {
-    let status = mesh.skein(&["status", "-o", "json"]).ok().json();
-    let rows = mesh.skein(&["get", "/skein/config/", "--prefix", "-o", "json"]);
-    let revision = status["config_revision"].as_u64().expect("a number");
-    (revision, rows.ok().json()["rows"].clone())
+fn stored(mesh: &Mesh) -> (u64, Vec<KeyValue>) {
+    let rows = mesh.nodes[0].list("/skein/config/");
+    let status = mesh.nodes[0].overview().expect("a status");
+    (status["config_revision"].as_u64().expect("a number"), rows)
 }
 
 fn actions(report: &Value) -> Vec<(String, String)> {

@@ -8,6 +8,7 @@ use std::sync::{Arc, Once, Weak, mpsc};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use control_api::v1::ConfigState;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -108,30 +109,20 @@ impl Mesh {
     /// Waits until all running nodes are in one mesh with a leader.
     pub(crate) fn wait_formed(&self) {
         let count = self.running().count();
-        let formed = |status: Option<Value>| {
-            status.is_some_and(|status| {
-                status["has_quorum"] == true && live_nodes(&status).len() == count
-            })
-        };
+        let servers = || self.running().filter(|node| !node.is_agent());
+        // A new mesh has no cluster version for up to half a second. If a server stops by then,
+        // writes are refused.
+        let needs_version = count == self.nodes.len();
         until("the running nodes form one mesh", || {
-            let mut servers = self.running().filter(|node| !node.is_agent());
-            servers.all(|node| formed(node.overview()))
+            servers().all(|node| {
+                node.overview().is_some_and(|status| {
+                    let has_version = status["cluster_version"].as_str() > Some("");
+                    is_formed(&status, count) && (has_version || !needs_version)
+                })
+            })
         });
         until("all running nodes serve clients", || {
-            let mut servers = self.running().filter(|node| !node.is_agent());
-            servers.all(|node| formed(node.status()))
-        });
-        if count == self.nodes.len() {
-            self.wait_for_cluster_version();
-        }
-    }
-
-    /// A new mesh has none for up to half a second. If a server stops by then, writes are refused.
-    fn wait_for_cluster_version(&self) {
-        until("every server has the cluster version", || {
-            let servers = self.nodes.iter().filter(|node| !node.is_agent());
-            let mut overviews = servers.map(Node::overview);
-            overviews.all(|it| it.is_some_and(|it| it["cluster_version"].as_str() > Some("")))
+            servers().all(|node| is_formed_for_clients(node, count))
         });
     }
 
@@ -226,6 +217,24 @@ impl Mesh {
             self.nodes.iter().position(|node| node.name == name)
         })
     }
+}
+
+/// Whether a status shows a quorum and `count` live nodes.
+fn is_formed(status: &Value, count: usize) -> bool {
+    status["has_quorum"] == true && live_nodes(status).len() == count
+}
+
+/// Whether the node's client port reports the same.
+fn is_formed_for_clients(node: &Node, count: usize) -> bool {
+    // Only a command takes the TLS flags.
+    if !node.tls.is_empty() {
+        return node.status().is_some_and(|it| is_formed(&it, count));
+    }
+    node.mesh_status().is_some_and(|status| {
+        let nodes = status.nodes.iter();
+        let live = nodes.filter(|it| it.state() != ConfigState::Down);
+        status.has_quorum && live.count() == count
+    })
 }
 
 /// Writes what `skein keygen` would, without the cost of a process.

@@ -138,8 +138,7 @@ fn a_reopened_store_never_serves_older_state_than_before_the_disk_was_full() {
     // The node receives all these entries at once, already committed.
     let written = 40;
     for number in 1..=written {
-        mesh.skein(&["put", "count", &format!("{number:1000}")])
-            .ok();
+        mesh.nodes[0].put("count", &format!("{number:1000}"));
     }
     mesh.nodes[full].start_on_small_disk("dd if=/dev/zero of=ballast bs=4k");
     let [damaged, first, second] = [full, 0, 1].map(|index| &mesh.nodes[index]);

@@ -33,6 +33,12 @@ fn write(mesh: &Mesh, line: &str) -> i64 {
     report(mesh, line)["revision"].as_i64().expect("a revision")
 }
 
+/// Like [`write()`] for a plain `put`, without the cost of a command.
+#[track_caller]
+fn put(mesh: &Mesh, key: &str, value: &str) -> i64 {
+    mesh.nodes[0].put(key, value)
+}
+
 /// One field of each change in a report.
 fn column(report: &Value, pointer: &str) -> Value {
     let changes = report["changes"].as_array().expect("a list").iter();
@@ -43,8 +49,12 @@ fn column(report: &Value, pointer: &str) -> Value {
 
 /// The keys below `prefix`, as `a=1 b=2`.
 fn stored(mesh: &Mesh, prefix: &str) -> String {
-    let text = mesh.skein(&["get", prefix, "--prefix"]).ok().stdout;
-    words(&text.replace(prefix, "").replace('\t', "=")).join(" ")
+    let rows = mesh.nodes[0].list(prefix);
+    let pairs = rows.iter().map(|row| {
+        let name = String::from_utf8_lossy(&row.key[prefix.len()..]);
+        format!("{name}={}", String::from_utf8_lossy(&row.value))
+    });
+    Vec::from_iter(pairs).join(" ")
 }
 
 #[track_caller]
@@ -65,7 +75,7 @@ fn undo(mesh: &Mesh, report: &Value) {
 
 fn compact(mesh: &Mesh) {
     let request = CompactionRequest {
-        revision: write(mesh, "put compacted 1"),
+        revision: put(mesh, "compacted", "1"),
         physical: true,
     };
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
@@ -139,8 +149,8 @@ fn changes_are_previewed_checked_and_undone() {
 }
 
 fn restore_without_a_policy(mesh: &Mesh) {
-    let restore = format!("kv restore plain/a --to {}", write(mesh, "put plain/a 1"));
-    write(mesh, "put plain/a 2");
+    let restore = format!("kv restore plain/a --to {}", put(mesh, "plain/a", "1"));
+    put(mesh, "plain/a", "2");
     let text = run(mesh, "kv history plain/a --limit 1").ok().stdout;
     for part in ["    - 1\n    + 2\n", "--limit", "goes back to", "KeyPolicy"] {
         assert!(text.contains(part), "{text}");
@@ -158,11 +168,11 @@ fn restore_from_a_backup(mesh: &Mesh) {
     let file = mesh.dir.path().join("a.skein").display().to_string();
     let restore = |key: &str| mesh.skein(&["kv", "restore", key, "--from", &file, "--yes"]);
     restore("saved/").exits(4);
-    write(mesh, "put saved/a 1");
+    put(mesh, "saved/a", "1");
     write(mesh, "put saved/lock 1 --ttl 1h");
     mesh.skein(&["snapshot", "save", &file]).ok();
     write(mesh, "del saved/ --prefix");
-    write(mesh, "put saved/new/b 2");
+    put(mesh, "saved/new/b", "2");
     assert_stderr(restore("saved/new/"), 3, "has no key");
     assert_stderr(restore("saved"), 3, "did you mean `saved/`?");
     restore("saved/a").ok();
@@ -172,11 +182,11 @@ fn restore_from_a_backup(mesh: &Mesh) {
 }
 
 fn restore_to_a_time_and_erase(mesh: &Mesh) {
-    let leaked = write(mesh, "put shop/key swordfish");
+    let leaked = put(mesh, "shop/key", "swordfish");
     let times = column(&report(mesh, "kv history shop/key"), "/time");
     let time = times[0].as_str().expect("a time");
     run(mesh, "kv erase shop/key --yes").exits(4);
-    write(mesh, "put shop/key safe");
+    put(mesh, "shop/key", "safe");
     let plan = report(mesh, &format!("kv restore shop/ --to {time} --dry-run"));
     assert_eq!(column(&plan, "/after/value"), json!(["swordfish"]));
 
@@ -202,12 +212,12 @@ fn restore_to_a_time_and_erase(mesh: &Mesh) {
 
 fn apply_and_prune(mesh: &Mesh) {
     let kv = |line: &str, input: &str| pipe(mesh, &format!("kv {line} -f - --prefix git/"), input);
-    write(mesh, "put git/extra 1");
+    put(mesh, "git/extra", "1");
     write(mesh, "put git/lock held --ttl 1h");
     let input = "{a: 1.10, b: {c: 'no'}}";
     let diff = kv("diff --exit-code -o json", input).exits(5).json();
     assert_eq!(diff["extra"][0]["key"], "git/extra");
-    write(mesh, "put elsewhere 1");
+    put(mesh, "elsewhere", "1");
     kv(&format!("apply --if-revision {}", diff["revision"]), input).ok();
     kv("diff --exit-code", input).ok();
     kv("apply --prune --dry-run", input).ok();
@@ -233,13 +243,13 @@ fn apply_and_prune(mesh: &Mesh) {
 }
 
 fn a_write_after_the_preview(mesh: &Mesh) {
-    let exported = write(mesh, "put race/a 1");
+    let exported = put(mesh, "race/a", "1");
     let export = run(mesh, "kv export race/").ok().stdout;
     let apply = |revision: i64| {
         let line = format!("kv apply -f - --prefix race/ --if-revision {revision}");
         pipe(mesh, &line, &export)
     };
-    write(mesh, "put race/a 2");
+    put(mesh, "race/a", "2");
     assert_stderr(apply(exported), 3, "race/a");
     let warning = "race/a; to fail instead, use `skein kv apply --if-revision";
     assert_stderr(pipe(mesh, "kv import --overwrite", &export), 0, warning);
@@ -252,7 +262,7 @@ fn a_write_after_the_preview(mesh: &Mesh) {
 }
 
 fn formats(mesh: &Mesh) {
-    write(mesh, "put typed/old {");
+    put(mesh, "typed/old", "{");
     let applied = mesh.apply("{kind: KeyPolicy, name: typed, prefix: typed/, format: json}");
     let text = applied.stdout + &applied.stderr;
     assert!(text.contains("typed/old"), "{text}");
@@ -271,8 +281,8 @@ fn formats(mesh: &Mesh) {
 
 fn refused_previews(mesh: &Mesh) {
     let kv = |line: &str, input: &str| pipe(mesh, &format!("kv {line} -f - --prefix int/"), input);
-    let broken = write(mesh, "put int/workers four");
-    write(mesh, "put int/workers 4");
+    let broken = put(mesh, "int/workers", "four");
+    put(mesh, "int/workers", "4");
     mesh.apply("{kind: KeyPolicy, name: int, prefix: int/workers, schema: {type: integer}}");
     for line in ["diff", "diff --exit-code", "apply --dry-run"] {
         let refused = kv(line, "workers_pool: 1.5").exits(3);
@@ -303,10 +313,10 @@ fn a_lock_in_a_full_prefix(mesh: &Mesh) {
 
 fn a_busy_key(mesh: &Mesh) {
     mesh.apply("{kind: KeyPolicy, name: busy, prefix: busy/, history: {versions: 1}}");
-    write(mesh, "put busy/run 0");
-    let good = write(mesh, "put busy/db 1");
+    put(mesh, "busy/run", "0");
+    let good = put(mesh, "busy/db", "1");
     write(mesh, "del busy/db");
-    let runs = [1, 2, 3].map(|run| write(mesh, &format!("put busy/run {run}")));
+    let runs = [1, 2, 3].map(|run| put(mesh, "busy/run", &run.to_string()));
     compact(mesh);
     let text = run(mesh, "kv history busy/").ok().stdout;
     let reach = format!("goes back to revision {},", runs[1]);
@@ -337,8 +347,8 @@ fn a_busy_key(mesh: &Mesh) {
 }
 
 fn a_key_that_keeps_changing(mesh: &Mesh) {
-    write(mesh, "put beat/time 0");
-    let good = write(mesh, "put beat/db good");
+    put(mesh, "beat/time", "0");
+    let good = put(mesh, "beat/db", "good");
     let endpoints = mesh.endpoints();
     let is_done = AtomicBool::new(false);
     let keep_writing = async || {
@@ -383,7 +393,7 @@ fn a_value_beside_keys_below_it(mesh: &Mesh) {
 }
 
 fn a_prefix_without_its_slash(mesh: &Mesh) {
-    let first = write(mesh, "put slash/db/host 1");
+    let first = put(mesh, "slash/db/host", "1");
     write(mesh, "del slash/db/host");
     let restore = format!("kv restore slash/db --to {first} --yes");
     for line in ["kv history slash/db", &restore] {
@@ -391,7 +401,7 @@ fn a_prefix_without_its_slash(mesh: &Mesh) {
     }
     assert_stderr(run(mesh, "kv erase slash/db --yes"), 4, "below `slash/db/`");
     run(mesh, "kv history slash/d").ok();
-    write(mesh, "put slash/db 1");
+    put(mesh, "slash/db", "1");
     run(mesh, &restore).ok();
     run(mesh, "kv history slash/db").ok();
     assert_eq!(stored(mesh, "slash/"), "");

@@ -55,9 +55,10 @@ fn wait_for_skip(node: &Node) {
 /// Waits until each node has probed each other one.
 fn wait_healthy(mesh: &Mesh) {
     until("all voters are healthy", || {
-        mesh.nodes
-            .iter()
-            .all(|node| node.status().is_some_and(|it| it["failure_tolerance"] == 1))
+        mesh.nodes.iter().all(|node| {
+            node.overview()
+                .is_some_and(|it| it["failure_tolerance"] == 1)
+        })
     });
 }
 
