@@ -135,7 +135,7 @@ fn bad_settings_stop_at_one_instance_of_an_agent_and_good_ones_reach_all() {
     );
     expect_starts(&instances, ["", "crash new"]);
 
-    let traffic = Traffic::start(&[mesh.nodes[0].address(8080)], "api.test");
+    let traffic = Traffic::start_light(&[mesh.nodes[0].address(8080)], "api.test");
     has(
         &set("errors", "--rollout").exits(1).stderr,
         "calls to service `api`",
@@ -171,7 +171,7 @@ fn a_rotation_is_not_reverted_because_the_old_password_has_stopped_working() {
     mesh.wait_instances("api", 2);
     expect_starts(&instances, ["old", "old"]);
     let edge = [mesh.nodes[0].address(8080)];
-    let traffic = Traffic::start(&edge, "api.test");
+    let traffic = Traffic::start_light(&edge, "api.test");
     traffic.wait_for(100);
 
     // The old password dies once the baseline has been taken, so that cannot excuse the errors.

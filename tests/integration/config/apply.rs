@@ -270,7 +270,7 @@ fn invalid_config_is_refused_with_a_remedy_and_changes_nothing() {
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     mesh.apply(&shop(&upstream));
     let before = stored(&mesh);
-    let traffic = Traffic::start(&mesh.addresses(8080), "shop.test");
+    let traffic = Traffic::start_light(&mesh.addresses(8080), "shop.test");
     for bad in bad_documents(&upstream) {
         for more in [&[][..], &["--dry-run"]] {
             let refused = mesh.try_apply(&bad.text, more).exits(3).stderr;
@@ -353,7 +353,7 @@ fn the_leader_refuses_invalid_config_written_with_put() {
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     mesh.apply(&shop(&upstream));
     let before = stored(&mesh);
-    let traffic = Traffic::start(&mesh.addresses(8080), "shop.test");
+    let traffic = Traffic::start_light(&mesh.addresses(8080), "shop.test");
     let put = |key, value: &str| mesh.skein_with_input(&["put", key, "-"], value.as_bytes());
     for (key, bad) in bad_values(&upstream) {
         let refused = put(key, &bad.text).exits(3).stderr;

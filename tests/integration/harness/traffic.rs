@@ -22,6 +22,8 @@ const REQUESTS_PER_CONNECTION: usize = 10;
 const CONCURRENCY: usize = 4;
 /// Pause between requests, to leave CPU for other tests.
 const PAUSE: Duration = Duration::from_millis(3);
+/// The same for [`Traffic::start_light`].
+const LIGHT_PAUSE: Duration = Duration::from_millis(20);
 /// A draining listener closes connections that are idle this long.
 pub(crate) const DRAIN_IDLE: Duration = Duration::from_secs(1);
 /// Maximum number of failures to describe individually.
@@ -51,6 +53,7 @@ struct Sender {
     host: String,
     /// The node may restart, so requests that it never processed do not count as failures.
     may_restart: bool,
+    pause: Duration,
     stop: Arc<AtomicBool>,
     responses: Arc<AtomicUsize>,
 }
@@ -68,24 +71,32 @@ enum Outcome {
 impl Traffic {
     /// Sends `GET /` for `host` to each address, over keep-alive connections.
     pub(crate) fn start(addresses: &[SocketAddr], host: &str) -> Self {
-        Self::spawn(addresses, host, false, Sender::send)
+        Self::spawn(addresses, host, false, PAUSE, Sender::send)
+    }
+
+    /// Like [`Self::start`], at a lower rate. For a test that looks for an outage, not for a race
+    /// with a single request.
+    pub(crate) fn start_light(addresses: &[SocketAddr], host: &str) -> Self {
+        Self::spawn(addresses, host, false, LIGHT_PAUSE, Sender::send)
     }
 
     /// Like [`Self::start`], with concurrent requests over HTTP/2.
     pub(crate) fn start_http2(addresses: &[SocketAddr], host: &str) -> Self {
-        Self::spawn(addresses, host, false, Sender::send_http2)
+        Self::spawn(addresses, host, false, PAUSE, Sender::send_http2)
     }
 
     /// Sends HTTP/1.1 and HTTP/2 traffic to a node that restarts. Connecting may fail, but an
     /// accepted connection must be served until the node drains it.
     pub(crate) fn start_at_restarting_node(address: SocketAddr, host: &str) -> [Self; 2] {
-        [Sender::send, Sender::send_http2].map(|send| Self::spawn(&[address], host, true, send))
+        [Sender::send, Sender::send_http2]
+            .map(|send| Self::spawn(&[address], host, true, PAUSE, send))
     }
 
     fn spawn(
         addresses: &[SocketAddr],
         host: &str,
         may_restart: bool,
+        pause: Duration,
         send: fn(&Sender) -> Tally,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
@@ -95,6 +106,7 @@ impl Traffic {
                 address,
                 host: host.to_owned(),
                 may_restart,
+                pause,
                 stop: Arc::clone(&stop),
                 responses: Arc::clone(&responses),
             };
@@ -190,7 +202,7 @@ impl Sender {
                 },
             };
             self.record(&mut tally, end);
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(self.pause);
         }
         tally
     }
@@ -203,7 +215,7 @@ impl Sender {
                 Ok(connection) => self.use_http2(&connection, &mut tally).await,
                 Err(error) => self.record(&mut tally, Outcome::Unprocessed(error.to_string())),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(self.pause).await;
         }
         tally
     }
@@ -227,7 +239,7 @@ impl Sender {
             if connection.is_closed() || self.stop.load(Ordering::Relaxed) {
                 return;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(self.pause).await;
         }
     }
 

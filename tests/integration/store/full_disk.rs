@@ -74,7 +74,7 @@ fn a_full_disk_pauses_the_store_of_that_node_but_not_its_traffic() {
     mesh.nodes[full].stop();
     mesh.nodes[full].start_on_small_disk("true");
     mesh.wait_formed();
-    let traffic = Traffic::start(&mesh.addresses(8080), "any");
+    let traffic = Traffic::start_light(&mesh.addresses(8080), "any");
     traffic.wait_for(30);
     let value = "x".repeat(10_000);
     let name = mesh.nodes[full].name.clone();

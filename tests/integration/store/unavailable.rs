@@ -47,7 +47,7 @@ fn a_damaged_log_disables_the_store_of_one_node_but_no_traffic() {
     mesh.nodes[2].start();
     let (whole, damaged) = (&mesh.nodes[0], &mesh.nodes[2]);
     until("it serves its last-known-good config", || serves(damaged));
-    let traffic = Traffic::start(&[whole.address(8080), damaged.address(8080)], "any");
+    let traffic = Traffic::start_light(&[whole.address(8080), damaged.address(8080)], "any");
 
     let reports = |node: &Node, part: &str| {
         node.status_of("n3").is_some_and(|output| {
@@ -104,7 +104,8 @@ fn a_node_with_a_damaged_log_rejoins_as_a_new_member_without_losing_traffic() {
     until("the node reports the damage", || {
         serves(damaged) && damaged.metric("skein_store_error") > 0.5
     });
-    let traffic = Traffic::start(&[mesh.nodes[0].address(8080), damaged.address(8080)], "any");
+    let traffic =
+        Traffic::start_light(&[mesh.nodes[0].address(8080), damaged.address(8080)], "any");
     // The keep-alive connections of a metrics scraper must not delay the rejoin.
     let looked = [2379, 9901].map(|port| {
         let mut kept = Connection::open(damaged.address(port)).unwrap();
