@@ -1,12 +1,12 @@
 //! The JSON gateway and HTTP pages of the client port, as used by curl and clients without gRPC.
 
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::{self, Mesh, Node, Response, real_timeouts, until};
+use crate::harness::{self, Mesh, Node, Response, WAIT_TIMEOUT, real_timeouts, until};
 
 fn post(node: &Node, path: &str, body: &Value) -> Response {
     let body = body.to_string();
@@ -109,6 +109,15 @@ fn a_follower_serves_keys_and_watches_in_json() {
     assert!(text.contains("skein: config refused"), "{text}");
 }
 
+/// Returns when the node has closed the connection too, which it may do with a reset.
+fn send_and_close(node: &Node, bytes: &[u8]) {
+    let mut stream = TcpStream::connect(node.address(2379)).expect("connected");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("set");
+    stream.write_all(bytes).expect("sent");
+    let _ = stream.shutdown(Shutdown::Write);
+    let _ = std::io::copy(&mut stream, &mut std::io::sink());
+}
+
 #[test]
 fn serves_health_and_metrics_and_survives_garbage() {
     real_timeouts();
@@ -133,7 +142,7 @@ fn serves_health_and_metrics_and_survives_garbage() {
         b"\r\n\r\n\r\n",
         b"PRI * HTTP/2.0\r\n\r\nno",
     ] {
-        let _ = harness::send_raw(mesh.nodes[0].address(2379), garbage);
+        send_and_close(&mesh.nodes[0], garbage);
     }
     mesh.nodes[0].skein(&["put", "a", "1"]).ok();
     let [_, second, third] = &mut mesh.nodes[..] else {

@@ -265,11 +265,12 @@ fn killing_all_nodes_under_writes_loses_no_acknowledged_write() {
         node.kill();
     }
     stop.store(true, Ordering::Relaxed);
-    let acknowledged = writing.join().unwrap();
-    assert!(acknowledged.len() > 5, "{acknowledged:?}");
+    // The last command may be retrying, and would do so until its timeout without the nodes.
     for node in &mut mesh.nodes {
         node.start();
     }
+    let acknowledged = writing.join().unwrap();
+    assert!(acknowledged.len() > 5, "{acknowledged:?}");
     mesh.wait_synced();
     for node in &mesh.nodes {
         until("every acknowledged write is on every node", || {

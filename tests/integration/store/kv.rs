@@ -5,7 +5,7 @@ mod apply;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustix::process::Signal;
@@ -469,6 +469,10 @@ fn a_write_waits_for_briefly_stalled_followers() {
     assert_eq!(mesh.skein(&["get", "a"]).ok().stdout, "1\n");
 }
 
+/// Enough to read a response that a node sent before it was killed. Without one, the client would
+/// retry until its deadline.
+const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Background writers, and the writes that were acknowledged to them.
 struct Writers {
     stop: Arc<AtomicBool>,
@@ -507,11 +511,16 @@ impl Writers {
         self.acknowledged.lock().len()
     }
 
-    /// Stops the writers and returns the key and revision of each acknowledged write.
+    /// Stops the writers and returns the key and revision of each acknowledged write. A write that
+    /// gets no response within [`LAST_RESPONSE_TIMEOUT`] is abandoned.
     fn stop(self) -> BTreeMap<String, i64> {
         self.stop.store(true, Ordering::Relaxed);
+        let deadline = Instant::now() + LAST_RESPONSE_TIMEOUT;
         for task in self.tasks {
-            self.runtime.block_on(task).expect("no writer panics");
+            let end = async { tokio::time::timeout_at(deadline.into(), task).await };
+            if let Ok(result) = self.runtime.block_on(end) {
+                result.expect("no writer panics");
+            }
         }
         std::mem::take(&mut *self.acknowledged.lock())
     }
