@@ -42,14 +42,20 @@ fn actions(report: &Value) -> Vec<(String, String)> {
 }
 
 #[test]
-fn applies_from_a_file_a_directory_and_stdin() {
+fn config_is_exported_previewed_applied_and_deleted() {
     let mesh = Mesh::start(1);
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     mesh.apply(&shop(&upstream));
+    applying_an_export_changes_nothing(&mesh);
+    a_dry_run_and_a_diff_show_the_change_without_making_it(&mesh, &upstream);
+    applies_from_a_file_a_directory_and_stdin(&mesh, &upstream);
+    a_resource_can_be_deleted_only_when_unreferenced(&mesh);
+}
 
+fn applies_from_a_file_a_directory_and_stdin(mesh: &Mesh, upstream: &Upstream) {
     let directory = mesh.dir.path().join("config");
     std::fs::create_dir_all(directory.join("below")).unwrap();
-    std::fs::write(directory.join("a.yaml"), cluster("from-yaml", &upstream)).unwrap();
+    std::fs::write(directory.join("a.yaml"), cluster("from-yaml", upstream)).unwrap();
     let json = format!(
         r#"{{"kind":"Cluster","name":"from-json","endpoints":["{}"]}}"#,
         upstream.address
@@ -67,7 +73,7 @@ fn applies_from_a_file_a_directory_and_stdin() {
         [created("from-json"), created("from-yaml")]
     );
 
-    let piped = cluster("from-stdin", &upstream);
+    let piped = cluster("from-stdin", upstream);
     let applied = mesh.skein_with_input(&["apply", "-f", "-", "-o", "json"], piped.as_bytes());
     assert_eq!(actions(&applied.ok().json()), [created("from-stdin")]);
 
@@ -92,18 +98,14 @@ fn applies_from_a_file_a_directory_and_stdin() {
     mesh.skein(&["config", "get", "Cluster", "none"]).exits(4);
 }
 
-#[test]
-fn applying_an_export_changes_nothing() {
-    let mesh = Mesh::start(1);
-    let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
-    mesh.apply(&shop(&upstream));
-    let before = stored(&mesh);
+fn applying_an_export_changes_nothing(mesh: &Mesh) {
+    let before = stored(mesh);
     let exported = mesh.skein(&["config", "export"]).ok().stdout;
     let again = mesh.skein_with_input(&["apply", "-f", "-", "-o", "json"], exported.as_bytes());
     let again = again.ok().json();
     assert_eq!(again["summary"]["unchanged"], 3, "{again}");
     assert_eq!(
-        stored(&mesh),
+        stored(mesh),
         before,
         "nothing changed, so nothing was written"
     );
@@ -117,13 +119,9 @@ fn applying_an_export_changes_nothing() {
     skein(&["config", "validate", "-f", file.to_str().unwrap()]).ok();
 }
 
-#[test]
-fn a_dry_run_and_a_diff_show_the_change_without_making_it() {
-    let mesh = Mesh::start(1);
-    let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
-    mesh.apply(&shop(&upstream));
-    let before = stored(&mesh);
-    let change = format!("{}balance: random\n", cluster("one", &upstream));
+fn a_dry_run_and_a_diff_show_the_change_without_making_it(mesh: &Mesh, upstream: &Upstream) {
+    let before = stored(mesh);
+    let change = format!("{}balance: random\n", cluster("one", upstream));
     let file = mesh.dir.path().join("change.yaml");
     std::fs::write(&file, &change).unwrap();
     let file = file.to_str().unwrap();
@@ -139,21 +137,17 @@ fn a_dry_run_and_a_diff_show_the_change_without_making_it() {
         );
         let json = mesh.skein(&[command, &["-o", "json"]].concat()).ok().json();
         assert_eq!(json["summary"]["changed"], 1, "{json}");
-        assert_eq!(stored(&mesh), before, "{command:?}");
+        assert_eq!(stored(mesh), before, "{command:?}");
     }
     // A dry run is validated like a real change.
     let dangling = SHOP.replace("to: one", "to: nowhere");
     let refused = mesh.try_apply(&dangling, &["--dry-run"]).exits(3);
     assert!(refused.stderr.contains("nowhere"), "{}", refused.stderr);
-    assert_eq!(stored(&mesh), before);
+    assert_eq!(stored(mesh), before);
 }
 
-#[test]
-fn a_resource_can_be_deleted_only_when_unreferenced() {
-    let mesh = Mesh::start(1);
-    let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
-    mesh.apply(&shop(&upstream));
-    let before = stored(&mesh);
+fn a_resource_can_be_deleted_only_when_unreferenced(mesh: &Mesh) {
+    let before = stored(mesh);
     let refused = mesh
         .skein(&["config", "delete", "Cluster", "one"])
         .exits(3)
@@ -161,7 +155,7 @@ fn a_resource_can_be_deleted_only_when_unreferenced() {
     for part in ["VirtualHost/shop", "routes[0].to", "Cluster `one`"] {
         assert!(refused.contains(part), "{part} is not in {refused}");
     }
-    assert_eq!(stored(&mesh), before);
+    assert_eq!(stored(mesh), before);
 
     mesh.skein(&["config", "delete", "VirtualHost", "shop"])
         .ok();
@@ -265,13 +259,18 @@ fn bad_documents(upstream: &Upstream) -> Vec<Bad> {
 }
 
 #[test]
-fn invalid_config_is_refused_with_a_remedy_and_changes_nothing() {
+fn invalid_config_is_refused_however_it_is_written() {
     let mesh = Mesh::start(1);
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     mesh.apply(&shop(&upstream));
-    let before = stored(&mesh);
+    invalid_config_is_refused_with_a_remedy_and_changes_nothing(&mesh, &upstream);
+    the_leader_refuses_invalid_config_written_with_put(&mesh, &upstream);
+}
+
+fn invalid_config_is_refused_with_a_remedy_and_changes_nothing(mesh: &Mesh, upstream: &Upstream) {
+    let before = stored(mesh);
     let traffic = Traffic::start_light(&mesh.addresses(8080), "shop.test");
-    for bad in bad_documents(&upstream) {
+    for bad in bad_documents(upstream) {
         for more in [&[][..], &["--dry-run"]] {
             let refused = mesh.try_apply(&bad.text, more).exits(3).stderr;
             for part in bad.expected {
@@ -281,7 +280,7 @@ fn invalid_config_is_refused_with_a_remedy_and_changes_nothing() {
                     bad.case
                 );
             }
-            assert_eq!(stored(&mesh), before, "{}", bad.case);
+            assert_eq!(stored(mesh), before, "{}", bad.case);
         }
     }
     traffic.wait_for(20);
@@ -347,38 +346,34 @@ fn bad_values(upstream: &Upstream) -> Vec<(&'static str, Bad)> {
 }
 
 /// Writes that bypass `skein apply` are validated by the leader.
-#[test]
-fn the_leader_refuses_invalid_config_written_with_put() {
-    let mesh = Mesh::start(1);
-    let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
-    mesh.apply(&shop(&upstream));
-    let before = stored(&mesh);
+fn the_leader_refuses_invalid_config_written_with_put(mesh: &Mesh, upstream: &Upstream) {
+    let before = stored(mesh);
     let traffic = Traffic::start_light(&mesh.addresses(8080), "shop.test");
     let put = |key, value: &str| mesh.skein_with_input(&["put", key, "-"], value.as_bytes());
-    for (key, bad) in bad_values(&upstream) {
+    for (key, bad) in bad_values(upstream) {
         let refused = put(key, &bad.text).exits(3).stderr;
         for part in bad.expected {
             let what = bad.case;
             assert!(refused.contains(part), "{what}: {part} is not in {refused}");
         }
-        assert_eq!(stored(&mesh), before, "{}", bad.case);
+        assert_eq!(stored(mesh), before, "{}", bad.case);
     }
     // As in etcd, an oversized value returns an error instead of closing the connection.
     let refused = put(ONE_KEY, &"x".repeat(10 << 20)).exits(1).stderr;
     assert!(refused.contains("larger than max"), "{refused}");
-    assert_eq!(stored(&mesh), before);
+    assert_eq!(stored(mesh), before);
     // A range delete of referenced resources is refused too.
     let refused = mesh.skein(&["del", "/skein/config/default/Cluster/", "--prefix"]);
     let refused = refused.exits(3).stderr;
     assert!(refused.contains("VirtualHost/shop"), "{refused}");
-    assert_eq!(stored(&mesh), before);
+    assert_eq!(stored(mesh), before);
     traffic.wait_for(20);
     traffic.stop_without_failures();
     // Valid values are still accepted.
-    let good = one_value(&upstream);
+    let good = one_value(upstream);
     let better = good.replace("\"endpoints\"", "\"balance\":\"random\",\"endpoints\"");
     put(ONE_KEY, &better).ok();
-    assert_eq!(stored(&mesh).0, before.0 + 1);
+    assert_eq!(stored(mesh).0, before.0 + 1);
     // YAML is accepted too, and stored as canonical JSON.
     let yaml = format!(
         "endpoints: [{}]\nconnect_timeout: 0.25s\n",
@@ -390,10 +385,15 @@ fn the_leader_refuses_invalid_config_written_with_put() {
 }
 
 #[test]
-fn a_nodes_selector_limits_a_resource_to_those_nodes() {
+fn three_nodes_follow_selectors_and_take_concurrent_changes() {
     let mesh = Mesh::start(3);
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
-    let everywhere = shop(&upstream);
+    a_nodes_selector_limits_a_resource_to_those_nodes(&mesh, &upstream);
+    concurrent_changes_through_all_nodes_are_all_applied(&mesh, &upstream);
+}
+
+fn a_nodes_selector_limits_a_resource_to_those_nodes(mesh: &Mesh, upstream: &Upstream) {
+    let everywhere = shop(upstream);
     let on_n2 =
         "kind: Listener\nname: extra\nnodes: [n2]\nbind: \":8081\"\nprotocol: http\n".to_owned();
     mesh.apply(&format!("{everywhere}---\n{on_n2}"));
@@ -425,15 +425,10 @@ fn a_nodes_selector_limits_a_resource_to_those_nodes() {
     );
 }
 
-#[test]
-fn concurrent_changes_through_all_nodes_are_all_applied() {
-    let mesh = Mesh::start(3);
-    let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
-    mesh.apply(&shop(&upstream));
-    let before = stored(&mesh).0;
+fn concurrent_changes_through_all_nodes_are_all_applied(mesh: &Mesh, upstream: &Upstream) {
+    let before = stored(mesh).0;
     std::thread::scope(|scope| {
         for (index, node) in mesh.nodes.iter().enumerate() {
-            let (mesh, upstream) = (&mesh, &upstream);
             scope.spawn(move || {
                 for change in 0..5 {
                     let name = format!("c{index}-{change}");
@@ -446,7 +441,7 @@ fn concurrent_changes_through_all_nodes_are_all_applied() {
     });
     mesh.wait_synced();
     assert_eq!(
-        stored(&mesh).0,
+        stored(mesh).0,
         before + 15,
         "each change has its own config revision"
     );

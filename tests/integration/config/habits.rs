@@ -62,6 +62,6 @@ fn a_deletion_by_file_loses_a_protection_only_if_that_is_accepted() {
 
 #[test]
 fn a_missing_key_named_nodes_points_to_the_status() {
-    let error = Mesh::shared().skein(&["get", "nodes"]).exits(4).stderr;
+    let error = Mesh::start(1).skein(&["get", "nodes"]).exits(4).stderr;
     assert!(error.contains("`skein status`"), "{error}");
 }

@@ -72,12 +72,21 @@ fn text(value: &Value) -> String {
 }
 
 #[test]
-fn puts_gets_and_deletes() {
+fn three_nodes_serve_keys_leases_config_and_a_new_member() {
     if is_missing() {
         return;
     }
     let mesh = Mesh::start(3);
-    let run = |arguments: &[&str]| etcdctl(&mesh, arguments).ok();
+    puts_gets_and_deletes(&mesh);
+    grants_renews_inspects_and_revokes_leases(&mesh);
+    invalid_config_is_refused_in_a_put_and_in_either_branch_of_a_txn(&mesh);
+    valid_config_is_applied_and_referenced_resources_cannot_be_deleted(&mesh);
+    adds_promotes_and_updates_a_member(&mesh);
+}
+
+/// Needs a new store, because it checks revisions.
+fn puts_gets_and_deletes(mesh: &Mesh) {
+    let run = |arguments: &[&str]| etcdctl(mesh, arguments).ok();
     assert_eq!(run(&["put", "a/1", "one"]).stdout, "OK\n");
     run(&["put", "a/2", "two"]);
     run(&["put", "b", "x"]);
@@ -106,7 +115,7 @@ fn puts_gets_and_deletes() {
     let none = run(&["del", "a/1", "-w", "json"]).json();
     assert_eq!(none["header"]["revision"], 6, "nothing was deleted: {none}");
     assert_eq!(run(&["get", "a/", "--prefix"]).stdout, "");
-    let empty = etcdctl(&mesh, &["put", "", "x"]).exits(1);
+    let empty = etcdctl(mesh, &["put", "", "x"]).exits(1);
     assert!(
         empty.stderr.contains("etcdserver: key is not provided"),
         "{}",
@@ -269,12 +278,7 @@ fn fails(result: CommandOutput, error: &str) {
     assert!(result.stderr.contains(error), "{}", result.stderr);
 }
 
-#[test]
-fn adds_promotes_and_updates_a_member() {
-    if is_missing() {
-        return;
-    }
-    let mesh = Mesh::start(3);
+fn adds_promotes_and_updates_a_member(mesh: &Mesh) {
     // This node's seed does not exist, so it waits to be added.
     let nowhere = format!("{}:7946", mesh.subnet.ip(200));
     let key = mesh.dir.path().join("gossip.key");
@@ -282,24 +286,24 @@ fn adds_promotes_and_updates_a_member() {
     let arguments = ["--gossip-key-file", key.to_str().expect("UTF-8")];
     let mut joining = node.with(&arguments).with(&["--join", &nowhere]);
     let urls = format!("--peer-urls=http://{}:2380", joining.ip);
-    let add = |mesh: &Mesh| etcdctl(mesh, &["member", "add", "n4", &urls, "--learner"]);
-    fails(add(&mesh), "skein node --join");
+    let add = || etcdctl(mesh, &["member", "add", "n4", &urls, "--learner"]);
+    fails(add(), "skein node --join");
     joining.start();
     until("the node listens", || {
         joining.log().contains("node started")
     });
-    let added = add(&mesh).ok().stdout;
+    let added = add().ok().stdout;
     assert!(added.contains("added to cluster"), "{added}");
-    fails(add(&mesh), "etcdserver: Peer URLs already exists");
-    let (n4, _) = until_some("the member is listed", || member(&mesh, 0, "n4"));
+    fails(add(), "etcdserver: Peer URLs already exists");
+    let (n4, _) = until_some("the member is listed", || member(mesh, 0, "n4"));
     // Gossip does not know the node, so it is not promoted automatically.
-    let promote = || etcdctl(&mesh, &["member", "promote", &n4]);
+    let promote = || etcdctl(mesh, &["member", "promote", &n4]);
     until("the learner is promoted", || promote().code == 0);
     fails(promote(), "etcdserver: can only promote a learner member");
     let moved = format!("--peer-urls=http://{}:2399", joining.ip);
-    etcdctl(&mesh, &["member", "update", &n4, &moved]).ok();
+    etcdctl(mesh, &["member", "update", &n4, &moved]).ok();
     until("the new address is listed", || {
-        let listed = etcdctl(&mesh, &["member", "list"]).ok().stdout;
+        let listed = etcdctl(mesh, &["member", "list"]).ok().stdout;
         listed.contains(":2399")
     });
 }
@@ -345,14 +349,10 @@ fn transfers_leadership_and_removes_the_leader() {
     assert_eq!(back, None, "the member did not rejoin");
 }
 
-#[test]
-fn invalid_config_is_refused_in_a_put_and_in_either_branch_of_a_txn() {
-    if is_missing() {
-        return;
-    }
-    let mesh = Mesh::start(3);
+fn invalid_config_is_refused_in_a_put_and_in_either_branch_of_a_txn(mesh: &Mesh) {
     let key = "/skein/config/default/VirtualHost/all";
-    etcdctl(&mesh, &["put", "a", "1"]).ok();
+    let written = etcdctl(mesh, &["put", "a", "1", "-w", "json"]).ok().json();
+    let revision = written["header"]["revision"].as_i64().expect("a revision");
     let refused = |result: CommandOutput, error: &str| {
         let result = result.exits(1);
         let message = &result.stderr;
@@ -361,36 +361,34 @@ fn invalid_config_is_refused_in_a_put_and_in_either_branch_of_a_txn() {
         assert!(message.contains(error), "{message}");
     };
     let unknown_field = HOST.replace("routes", "rutes");
-    refused(etcdctl(&mesh, &["put", key, &unknown_field]), "rutes");
+    refused(etcdctl(mesh, &["put", key, &unknown_field]), "rutes");
     // There is no cluster `web`.
-    refused(etcdctl(&mesh, &["put", key, HOST]), "web");
-    refused(etcdctl(&mesh, &["put", key, "garbage"]), "VirtualHost/all");
+    refused(etcdctl(mesh, &["put", key, HOST]), "web");
+    refused(etcdctl(mesh, &["put", key, "garbage"]), "VirtualHost/all");
     let elsewhere = "/skein/config/default/VirtualHost/other";
-    refused(etcdctl(&mesh, &["put", elsewhere, HOST]), "other");
-    refused(etcdctl(&mesh, &["put", "/skein/mine", "x"]), "/skein/mine");
+    refused(etcdctl(mesh, &["put", elsewhere, HOST]), "other");
+    refused(etcdctl(mesh, &["put", "/skein/mine", "x"]), "/skein/mine");
     let bad = format!("put a 2\nput {key} {HOST:?}");
-    refused(txn(&mesh, ["", &bad, ""], &[]), "web");
+    refused(txn(mesh, ["", &bad, ""], &[]), "web");
     // The other branch could be the one taken at apply time.
     refused(
-        txn(&mesh, [r#"value("a") = "1""#, "put a 2", &bad], &[]),
+        txn(mesh, [r#"value("a") = "1""#, "put a 2", &bad], &[]),
         "web",
     );
 
-    let unchanged = etcdctl(&mesh, &["get", "a", "-w", "json"]).ok().json();
+    let unchanged = etcdctl(mesh, &["get", "a", "-w", "json"]).ok().json();
     assert_eq!(text(&unchanged["kvs"][0]["value"]), "1");
-    assert_eq!(unchanged["header"]["revision"], 2, "nothing was written");
+    assert_eq!(
+        unchanged["header"]["revision"], revision,
+        "nothing was written"
+    );
     let status = mesh.nodes[0].status().expect("a status");
     assert_eq!(status["config_revision"], 0);
-    let listed = etcdctl(&mesh, &["get", "/skein/", "--prefix"]).ok();
+    let listed = etcdctl(mesh, &["get", "/skein/", "--prefix"]).ok();
     assert_eq!(listed.stdout, "");
 }
 
-#[test]
-fn valid_config_is_applied_and_referenced_resources_cannot_be_deleted() {
-    if is_missing() {
-        return;
-    }
-    let mesh = Mesh::start(3);
+fn valid_config_is_applied_and_referenced_resources_cannot_be_deleted(mesh: &Mesh) {
     let upstream = Upstream::start("one", (mesh.subnet.ip(200), 0));
     let cluster = json!({
         "schema": 1, "kind": "Cluster", "name": "web", "endpoints": [upstream.address.to_string()],
@@ -400,9 +398,9 @@ fn valid_config_is_applied_and_referenced_resources_cannot_be_deleted() {
          put /skein/config/default/VirtualHost/all {HOST:?}",
         cluster.to_string()
     );
-    txn(&mesh, ["", &all, ""], &[]).ok();
+    txn(mesh, ["", &all, ""], &[]).ok();
     let listener = "/skein/config/default/Listener/edge";
-    etcdctl(&mesh, &["put", listener, LISTENER]).ok();
+    etcdctl(mesh, &["put", listener, LISTENER]).ok();
     for node in &mesh.nodes {
         until("every node proxies", || {
             get(node.address(8080), "any", "/x").is_ok_and(|response| response.body == "one /x 0\n")
@@ -410,15 +408,15 @@ fn valid_config_is_applied_and_referenced_resources_cannot_be_deleted() {
         let revision = &node.status().expect("a status")["config_revision"];
         assert_eq!(revision, 2, "one for each accepted change");
     }
-    let in_use = etcdctl(&mesh, &["del", "/skein/config/default/Cluster/web"]).exits(1);
+    let in_use = etcdctl(mesh, &["del", "/skein/config/default/Cluster/web"]).exits(1);
     assert!(
         in_use.stderr.contains("skein: config refused: "),
         "{}",
         in_use.stderr
     );
-    let wide = etcdctl(&mesh, &["del", "", "--prefix"]).exits(1);
+    let wide = etcdctl(mesh, &["del", "", "--prefix"]).exits(1);
     assert!(wide.stderr.contains("proxy's config"), "{}", wide.stderr);
-    let all = etcdctl(&mesh, &["del", "/skein/config/", "--prefix"]).ok();
+    let all = etcdctl(mesh, &["del", "/skein/config/", "--prefix"]).ok();
     assert_eq!(all.stdout, "3\n");
     for node in &mesh.nodes {
         until("the listener is gone", || {
@@ -439,13 +437,8 @@ fn lease_of(granted: &CommandOutput) -> String {
     words[1].to_owned()
 }
 
-#[test]
-fn grants_renews_inspects_and_revokes_leases() {
-    if is_missing() {
-        return;
-    }
-    let mesh = Mesh::start(3);
-    let run = |arguments: &[&str]| etcdctl(&mesh, arguments).ok();
+fn grants_renews_inspects_and_revokes_leases(mesh: &Mesh) {
+    let run = |arguments: &[&str]| etcdctl(mesh, arguments).ok();
     let granted = run(&["lease", "grant", "60"]);
     assert!(
         granted.stdout.ends_with("granted with TTL(60s)\n"),
@@ -483,10 +476,10 @@ fn grants_renews_inspects_and_revokes_leases() {
     assert_eq!(run(&["get", "", "--prefix"]).stdout, "");
     let gone = run(&["lease", "timetolive", lease]);
     assert_eq!(gone.stdout, format!("lease {lease} already expired\n"));
-    let again = etcdctl(&mesh, &["lease", "revoke", lease]).exits(1);
+    let again = etcdctl(mesh, &["lease", "revoke", lease]).exits(1);
     let error = "etcdserver: requested lease not found";
     assert!(again.stderr.contains(error), "{}", again.stderr);
-    let put = etcdctl(&mesh, &["put", "a", "1", "--lease", lease]).exits(1);
+    let put = etcdctl(mesh, &["put", "a", "1", "--lease", lease]).exits(1);
     assert!(put.stderr.contains(error), "{}", put.stderr);
 }
 

@@ -152,9 +152,15 @@ fn a_connect_failure_is_retried_on_another_endpoint() {
 }
 
 #[test]
-fn changes_under_traffic_fail_no_request() {
+fn three_nodes_report_their_load_and_change_under_traffic() {
     let mesh = Mesh::start(3);
-    let [blue, green] = upstreams(&mesh, ["blue", "green"]);
+    // First, so that the load can only come from its own traffic.
+    a_node_gossips_its_load(&mesh);
+    changes_under_traffic_fail_no_request(&mesh);
+}
+
+fn changes_under_traffic_fail_no_request(mesh: &Mesh) {
+    let [blue, green] = upstreams(mesh, ["blue", "green"]);
     let clusters = cluster("blue", &[blue.address]) + &cluster("green", &[green.address]);
     mesh.apply(&format!("{WEB}{}{clusters}", host("to: blue")));
     let traffic = Traffic::start(&mesh.addresses(8080), "any");
@@ -572,10 +578,8 @@ fn listeners_swap_their_ports_in_one_change() {
     assert!(!is_http(8080) && is_http(8081));
 }
 
-#[test]
-fn a_node_gossips_its_load() {
-    let mesh = Mesh::start(3);
-    let [upstream] = upstreams(&mesh, ["one"]);
+fn a_node_gossips_its_load(mesh: &Mesh) {
+    let [upstream] = upstreams(mesh, ["one"]);
     mesh.apply(&format!(
         "{WEB}{}{}",
         host("to: one"),

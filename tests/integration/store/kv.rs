@@ -81,8 +81,15 @@ fn compact(node: &Node, revision: i64) {
 }
 
 #[test]
-fn the_leader_and_followers_serve_every_command() {
+fn every_node_serves_reads_and_writes() {
     let mesh = Mesh::start(3);
+    the_leader_and_followers_serve_every_command(&mesh);
+    a_read_on_any_node_sees_writes_acknowledged_by_another(&mesh);
+    an_oversized_value_is_a_clear_error(&mesh);
+}
+
+/// Needs a new store, because it watches from revision 2.
+fn the_leader_and_followers_serve_every_command(mesh: &Mesh) {
     for writer in &mesh.nodes {
         let value = format!("by {}", writer.name);
         let put = writer.skein(&["put", "key", &value]).ok();
@@ -105,9 +112,7 @@ fn the_leader_and_followers_serve_every_command() {
     }
 }
 
-#[test]
-fn a_read_on_any_node_sees_writes_acknowledged_by_another() {
-    let mesh = Mesh::shared();
+fn a_read_on_any_node_sees_writes_acknowledged_by_another(mesh: &Mesh) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
         let nodes: Vec<Client> = mesh
@@ -282,9 +287,7 @@ fn reading_compacted_history_is_a_clear_error() {
     assert!(text.contains("read the keys again"), "{text}");
 }
 
-#[test]
-fn an_oversized_value_is_a_clear_error() {
-    let mesh = Mesh::shared();
+fn an_oversized_value_is_a_clear_error(mesh: &Mesh) {
     let write = |bytes: usize, node: &Node| {
         let value = vec![b'x'; bytes];
         let endpoints = ["--endpoints", &node.client(), "-o", "json"];
@@ -440,33 +443,6 @@ fn a_node_without_a_leader_fails_writes_with_a_definite_error() {
     let other = Mesh::start(1);
     let both = format!("{},{}", alone.client(), other.nodes[0].client());
     skein(&["put", "b", "1", "--endpoints", &both]).ok();
-}
-
-#[test]
-fn a_write_waits_for_briefly_stalled_followers() {
-    real_timeouts();
-    let mesh = Mesh::start(3);
-    let leader = mesh.leader();
-    let followers = [(leader + 1) % 3, (leader + 2) % 3];
-    let signal_followers = |signal| {
-        let nodes = followers.iter().map(|index| &mesh.nodes[*index]);
-        nodes.for_each(|node| node.signal(signal));
-    };
-    signal_followers(Signal::STOP);
-    let leader = &mesh.nodes[leader];
-    until("the leader reports no quorum", || {
-        leader
-            .status()
-            .is_some_and(|status| status["has_quorum"] == false)
-    });
-    std::thread::scope(|scope| {
-        let writing = scope.spawn(|| leader.skein(&["put", "a", "1", "--timeout", "30s"]));
-        // Let the write arrive first; a later one would prove nothing.
-        std::thread::sleep(Duration::from_millis(500));
-        signal_followers(Signal::CONT);
-        writing.join().expect("it exits").ok();
-    });
-    assert_eq!(mesh.skein(&["get", "a"]).ok().stdout, "1\n");
 }
 
 /// Enough to read a response that a node sent before it was killed. Without one, the client would

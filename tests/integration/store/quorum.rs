@@ -1,6 +1,7 @@
 //! Without a quorum, commands and pages name the servers that are down. With one, they never do.
 
 use std::fs::{self, File};
+use std::time::Duration;
 
 use rustix::process::Signal;
 
@@ -168,7 +169,7 @@ fn an_election_and_an_unreachable_endpoint_are_no_loss_of_quorum() {
 }
 
 #[test]
-fn a_read_waits_for_briefly_stalled_followers() {
+fn a_read_and_a_write_wait_for_briefly_stalled_followers() {
     real_timeouts();
     let mesh = Mesh::start(3);
     mesh.skein(&words("put k v")).ok();
@@ -177,13 +178,21 @@ fn a_read_waits_for_briefly_stalled_followers() {
     signal_followers(Signal::STOP);
     let leader = &mesh.nodes[index];
     until("the leader has no quorum", || {
-        (leader.overview()).is_some_and(|status| status["has_quorum"] == false)
+        leader
+            .status()
+            .is_some_and(|status| status["has_quorum"] == false)
     });
     let mut get = command();
     get.args(words("get k --timeout 30s --endpoints"));
     let read = Lines::spawn(get.arg(leader.client()));
-    // Lets the read arrive first.
-    leader.skein(&words("get k --local")).ok();
-    signal_followers(Signal::CONT);
+    std::thread::scope(|scope| {
+        let writing = scope.spawn(|| leader.skein(&words("put a 1 --timeout 30s")));
+        // Lets both arrive first; later ones would prove nothing.
+        std::thread::sleep(Duration::from_millis(500));
+        leader.skein(&words("get k --local")).ok();
+        signal_followers(Signal::CONT);
+        writing.join().expect("it exits").ok();
+    });
     assert_eq!(read.next(), "v");
+    assert_eq!(mesh.skein(&words("get a")).ok().stdout, "1\n");
 }
