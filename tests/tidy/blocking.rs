@@ -13,7 +13,7 @@ use syn::parse::{ParseStream, Parser as _};
 use syn::visit::{self, Visit};
 use syn::{Expr, UseTree};
 
-use super::{SourceFile, assert_none};
+use super::SourceFile;
 
 /// The functions at which the search ends, as the end of the file's path and the function's name.
 const EXEMPT: [&str; 8] = [
@@ -245,7 +245,7 @@ struct CallGraph<'a> {
 }
 
 impl<'a> CallGraph<'a> {
-    fn of(files: &'a [SourceFile]) -> Self {
+    fn of(files: impl IntoIterator<Item = &'a SourceFile>) -> Self {
         let (mut words, mut by_name) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
         for file in files {
             let is_separator = |it: char| !it.is_alphanumeric() && it != '_';
@@ -257,7 +257,7 @@ impl<'a> CallGraph<'a> {
             let last = |path: &str| path.rsplit('/').next().unwrap().replace('-', "_");
             collector.current.crate_name = last(directory);
             collector.current.owner = last(module.trim_end_matches(".rs"));
-            collector.visit_file(&syn::parse_file(file.without_tests()).unwrap());
+            collector.visit_file(file.syntax());
             for function in collector.functions {
                 let namesakes = by_name.entry(function.name.clone());
                 namesakes.or_default().push(function);
@@ -351,32 +351,32 @@ fn is_exempt(function: &Function) -> bool {
     EXEMPT.iter().any(|it| id.ends_with(it))
 }
 
-#[test]
-fn async_code_of_the_node_makes_no_file_system_call() {
-    let mut files = SourceFile::all();
+pub(super) fn violations(files: &[SourceFile]) -> Vec<String> {
+    let mut files = Vec::from_iter(files);
     files.retain(|it| it.path.starts_with("crates/") && it.path.contains("/src/") && !it.is_test());
     files.retain(|it| !it.path.starts_with("crates/cli/"));
-    let functions = CallGraph::of(&files);
-    assert_none(&functions.violations());
+    let functions = CallGraph::of(files);
+    let explain = |chain: String| format!("{chain} uses the file system in async code");
+    let mut violations = Vec::from_iter(functions.violations().into_iter().map(explain));
     let exempt = functions
         .by_name
         .values()
         .flatten()
         .filter(|it| is_exempt(it));
     let names = BTreeSet::from_iter(exempt.map(|it| &it.name));
-    assert_eq!(
-        names.len(),
-        EXEMPT.len(),
-        "only these exemptions apply: {names:?}"
-    );
+    if names.len() != EXEMPT.len() {
+        violations.push(format!(
+            "blocking.rs: only these exemptions apply: {names:?}"
+        ));
+    }
+    violations
 }
 
 #[test]
 fn a_call_is_found_through_helpers_unless_it_is_offloaded() {
     let violations = |body: &str| {
-        let file = |name: &str, text: String| SourceFile {
-            path: format!("crates/node/example/src/{name}.rs"),
-            text,
+        let file = |name: &str, text: String| {
+            SourceFile::new(format!("crates/node/example/src/{name}.rs"), text)
         };
         let helpers = "use std::fs;
             impl Dir {
@@ -384,7 +384,8 @@ fn a_call_is_found_through_helpers_unless_it_is_offloaded() {
                 fn files(&self) { fs::read_dir(&self.path); }
             }";
         let task = format!("use crate::dir::Dir; async fn task(dir: Dir) {{ {body} }}");
-        CallGraph::of(&[file("dir", helpers.to_owned()), file("task", task)]).violations()
+        let files = [file("dir", helpers.to_owned()), file("task", task)];
+        CallGraph::of(&files).violations()
     };
     let chain = "task -> Dir::due -> Dir::files -> std::fs::read_dir";
     for body in [

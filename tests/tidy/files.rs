@@ -23,7 +23,7 @@ fn every_file_has_a_header_and_a_bounded_length() {
 }
 
 /// The functions that destructure a tuple parameter.
-fn functions_with_tuple_parameters(code: &str) -> Vec<String> {
+fn functions_with_tuple_parameters(syntax: &syn::File) -> Vec<String> {
     struct Finder(Vec<String>);
 
     impl Visit<'_> for Finder {
@@ -42,23 +42,26 @@ fn functions_with_tuple_parameters(code: &str) -> Vec<String> {
     }
 
     let mut finder = Finder(Vec::new());
-    finder.visit_file(&syn::parse_file(code).unwrap());
+    finder.visit_file(syntax);
     finder.0
 }
 
-#[test]
-fn no_function_destructures_a_tuple_parameter() {
-    let example = "impl A { fn bad(&self, (a, b): (u8, u8)) {} fn good(a: u8) {} }";
-    assert_eq!(functions_with_tuple_parameters(example), ["bad"]);
-
+pub(super) fn tuple_parameter_violations(files: &[SourceFile]) -> Vec<String> {
     let mut violations = Vec::new();
-    for file in SourceFile::all().iter().filter(|file| !file.is_test()) {
-        for function in functions_with_tuple_parameters(file.without_tests()) {
+    for file in files.iter().filter(|file| !file.is_test()) {
+        for function in functions_with_tuple_parameters(file.syntax()) {
             violations.push(format!(
                 "{}: {function} takes a tuple; use a struct",
                 file.path
             ));
         }
     }
-    assert_none(&violations);
+    violations
+}
+
+#[test]
+fn finds_a_function_that_destructures_a_tuple_parameter() {
+    let example = "impl A { fn bad(&self, (a, b): (u8, u8)) {} fn good(a: u8) {} }";
+    let example = syn::parse_file(example).unwrap();
+    assert_eq!(functions_with_tuple_parameters(&example), ["bad"]);
 }

@@ -14,6 +14,7 @@ mod modules;
 mod sentences;
 mod versions;
 
+use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -55,18 +56,27 @@ struct SourceFile {
     /// Relative to the root.
     path: String,
     text: String,
+    syntax: OnceCell<syn::File>,
 }
 
 impl SourceFile {
+    fn new(path: String, text: String) -> Self {
+        Self {
+            path,
+            text,
+            syntax: OnceCell::new(),
+        }
+    }
+
     fn all() -> Vec<Self> {
         let dirs = ["bench", "crates", "fuzz", "jepsen", "tests", "tools"];
         let paths = dirs
             .iter()
             .flat_map(|dir| files_below(&root().join(dir), "rs"));
         let files: Vec<_> = paths
-            .map(|path| Self {
-                text: std::fs::read_to_string(&path).unwrap(),
-                path: path.strip_prefix(root()).unwrap().display().to_string(),
+            .map(|path| {
+                let relative = path.strip_prefix(root()).unwrap().display().to_string();
+                Self::new(relative, std::fs::read_to_string(&path).unwrap())
             })
             .collect();
         assert!(files.len() > 500, "found only {} files", files.len());
@@ -82,9 +92,30 @@ impl SourceFile {
         let split = self.text.split_once("\n#[cfg(test)]\nmod tests {");
         split.map_or(&self.text, |(code, _)| code)
     }
+
+    /// The syntax tree of [`Self::without_tests`].
+    fn syntax(&self) -> &syn::File {
+        let parse = || syn::parse_file(self.without_tests()).unwrap();
+        self.syntax.get_or_init(parse)
+    }
 }
 
 #[track_caller]
 fn assert_none(violations: &[String]) {
     assert!(violations.is_empty(), "\n{}", violations.join("\n"));
+}
+
+/// These rules share a test, because parsing is most of their cost, and threads cannot share a
+/// syntax tree.
+#[test]
+fn the_code_follows_the_rules_that_need_its_syntax() {
+    let sources = SourceFile::all();
+    let violations = [
+        blocking::violations(&sources),
+        files::tuple_parameter_violations(&sources),
+        modules::violations(&sources),
+        sentences::violations(&sources),
+        versions::violations(&sources),
+    ];
+    assert_none(&violations.concat());
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use syn::visit::{self, Visit};
 
-use super::{SourceFile, assert_none};
+use super::SourceFile;
 
 /// A path from the crate root.
 type ItemPath = Vec<String>;
@@ -16,9 +16,9 @@ type ItemPath = Vec<String>;
 struct Paths(Vec<ItemPath>);
 
 impl Paths {
-    fn of(code: &str) -> Vec<ItemPath> {
+    fn of(syntax: &syn::File) -> Vec<ItemPath> {
         let mut paths = Self::default();
-        paths.visit_file(&syn::parse_file(code).unwrap());
+        paths.visit_file(syntax);
         paths.0
     }
 
@@ -58,7 +58,7 @@ impl Visit<'_> for Paths {
 
 /// The code of each module of a crate.
 #[derive(Default)]
-struct Crate<'a>(BTreeMap<ItemPath, &'a str>);
+struct Crate<'a>(BTreeMap<ItemPath, &'a syn::File>);
 
 impl Crate<'_> {
     /// Makes a path that is written in `module` absolute, unless it is outside the crate.
@@ -135,29 +135,14 @@ fn module_of(file: &str) -> ItemPath {
     }
 }
 
-#[test]
-fn finds_cycles_through_folders_and_root_exports() {
-    let files = [
-        ("lib.rs", "mod a; mod b; mod c; pub use a::A;"),
-        ("a.rs", "mod inner; pub struct A;"),
-        ("a/inner.rs", "use super::super::b::{B, other};"),
-        ("b.rs", "fn f(_: crate::A) {}"),
-        ("c.rs", "use crate::{a::A, b::B};"),
-    ];
-    let example = Crate(files.map(|(file, code)| (module_of(file), code)).into());
-    assert_eq!(example.modules_in_cycles(), ["a", "b"]);
-}
-
-#[test]
-fn modules_within_a_crate_depend_in_one_direction() {
-    let files = SourceFile::all();
+pub(super) fn violations(files: &[SourceFile]) -> Vec<String> {
     let mut crates: BTreeMap<&str, Crate<'_>> = BTreeMap::new();
     for file in files.iter().filter(|file| !file.is_test()) {
         if let Some((dir, path)) = file.path.split_once("/src/")
             && !path.ends_with("fuzz.rs")
         {
             let modules = &mut crates.entry(dir).or_default().0;
-            modules.insert(module_of(path), file.without_tests());
+            modules.insert(module_of(path), file.syntax());
         }
     }
     let mut violations = Vec::new();
@@ -167,5 +152,22 @@ fn modules_within_a_crate_depend_in_one_direction() {
             violations.push(format!("{dir}: import cycle among {}", cyclic.join(", ")));
         }
     }
-    assert_none(&violations);
+    violations
+}
+
+#[test]
+fn finds_cycles_through_folders_and_root_exports() {
+    let files = [
+        ("lib.rs", "mod a; mod b; mod c; pub use a::A;"),
+        ("a.rs", "mod inner; pub struct A;"),
+        ("a/inner.rs", "use super::super::b::{B, other};"),
+        ("b.rs", "fn f(_: crate::A) {}"),
+        ("c.rs", "use crate::{a::A, b::B};"),
+    ];
+    let parsed = files.map(|(file, code)| (file, syn::parse_file(code).unwrap()));
+    let modules = parsed
+        .iter()
+        .map(|(file, syntax)| (module_of(file), syntax));
+    let example = Crate(modules.collect());
+    assert_eq!(example.modules_in_cycles(), ["a", "b"]);
 }

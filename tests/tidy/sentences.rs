@@ -9,7 +9,7 @@ use syn::parse::{ParseStream, Parser as _};
 use syn::visit::{self, Visit};
 use syn::{Expr, Lit};
 
-use crate::{SourceFile, assert_none};
+use crate::SourceFile;
 
 /// The sentences of 0.6, and etcd's fixed texts.
 const MODULES: [&str; 2] = ["model/src/reason/legacy.rs", "store-api/src/errors.rs"];
@@ -283,15 +283,14 @@ impl Visit<'_> for Readers<'_> {
 }
 
 /// Each function that reads a message, as `PATH NAME`.
-fn readers(files: &[SourceFile]) -> Vec<String> {
-    let parse = |file: &SourceFile| syn::parse_file(file.without_tests()).unwrap();
-    let parsed = Vec::from_iter(files.iter().map(parse));
+fn readers(files: &[&SourceFile]) -> Vec<String> {
     let mut all = Constants::default();
-    for syntax in &parsed {
-        all.visit_file(syntax);
+    for file in files {
+        all.visit_file(file.syntax());
     }
     let mut found = Vec::new();
-    for (file, syntax) in files.iter().zip(&parsed) {
+    for file in files {
+        let syntax = file.syntax();
         let mut own = Constants::default();
         own.visit_file(syntax);
         let mut readers = Readers {
@@ -305,9 +304,8 @@ fn readers(files: &[SourceFile]) -> Vec<String> {
     found
 }
 
-#[test]
-fn no_code_decides_by_the_text_of_a_message() {
-    let mut files = SourceFile::all();
+pub(super) fn violations(files: &[SourceFile]) -> Vec<String> {
+    let mut files = Vec::from_iter(files);
     files.retain(|it| it.path.starts_with("crates/") && it.path.contains("/src/") && !it.is_test());
     files.retain(|it| !it.path.ends_with("/fuzz.rs"));
     files.retain(|file| !MODULES.iter().any(|it| file.path.ends_with(it)));
@@ -321,16 +319,14 @@ fn no_code_decides_by_the_text_of_a_message() {
         .iter()
         .filter(|entry| !found.iter().any(|it| it.ends_with(**entry)));
     let stale = stale.map(|it| format!("{it} reads no message; remove it from the list"));
-    assert_none(&Vec::from_iter(new.chain(stale)));
+    new.chain(stale).collect()
 }
 
 fn is_reported(body: &str) -> bool {
     let constants = r#"const HELD: &str = "it is held"; const MAGIC: &[u8] = b"sk";"#;
-    let file = SourceFile {
-        path: "example.rs".to_owned(),
-        text: format!("{constants} fn example() {{ {body}; }}"),
-    };
-    !readers(&[file]).is_empty()
+    let text = format!("{constants} fn example() {{ {body}; }}");
+    let file = SourceFile::new("example.rs".to_owned(), text);
+    !readers(&[&file]).is_empty()
 }
 
 #[test]

@@ -4,7 +4,7 @@
 
 use syn::visit::{self, Visit};
 
-use super::{SourceFile, assert_none};
+use super::SourceFile;
 
 /// The minor version of `Version::FLOOR`.
 const FLOOR: u16 = 6;
@@ -16,7 +16,7 @@ const ALLOWED: [&str; 3] = [
 ];
 
 /// The minor versions of the literals `Version { major: 0, minor: N }` up to the floor.
-fn old_versions(code: &str) -> Vec<u16> {
+fn old_versions(syntax: &syn::File) -> Vec<u16> {
     struct Finder(Vec<u16>);
 
     impl Visit<'_> for Finder {
@@ -33,7 +33,7 @@ fn old_versions(code: &str) -> Vec<u16> {
     }
 
     let mut finder = Finder(Vec::new());
-    finder.visit_file(&syn::parse_file(code).unwrap());
+    finder.visit_file(syntax);
     finder.0
 }
 
@@ -51,16 +51,9 @@ fn number(literal: &syn::ExprStruct, name: &str) -> Option<u16> {
     }
 }
 
-#[test]
-fn only_legacy_modules_name_a_version_up_to_the_floor() {
-    let example = "const A: Version = Version { major: 0, minor: 6 };
-        const B: Version = Version { major: 0, minor: 7 };
-        const C: Version = Version { major: 1, minor: 0 };
-        fn old(own: Version) -> bool { own < (model::Version { minor: 3, ..own }) }";
-    assert_eq!(old_versions(example), [6, 3]);
-
+pub(super) fn violations(files: &[SourceFile]) -> Vec<String> {
     let mut violations = Vec::new();
-    for file in SourceFile::all() {
+    for file in files {
         let path = &file.path;
         if path == ALLOWED[0] {
             let floor = format!("FLOOR: Self = Self {{ major: 0, minor: {FLOOR} }}");
@@ -70,9 +63,19 @@ fn only_legacy_modules_name_a_version_up_to_the_floor() {
         if is_allowed || file.is_test() || path.ends_with("/legacy.rs") {
             continue;
         }
-        violations.extend(old_versions(file.without_tests()).iter().map(|minor| {
+        violations.extend(old_versions(file.syntax()).iter().map(|minor| {
             format!("{path}: names version 0.{minor}; remove the gate, or move it to legacy.rs")
         }));
     }
-    assert_none(&violations);
+    violations
+}
+
+#[test]
+fn finds_the_versions_up_to_the_floor() {
+    let example = "const A: Version = Version { major: 0, minor: 6 };
+        const B: Version = Version { major: 0, minor: 7 };
+        const C: Version = Version { major: 1, minor: 0 };
+        fn old(own: Version) -> bool { own < (model::Version { minor: 3, ..own }) }";
+    let example = syn::parse_file(example).unwrap();
+    assert_eq!(old_versions(&example), [6, 3]);
 }
