@@ -1,27 +1,25 @@
-//! Runs the store's simulation: about a minute of CPU time.
+//! Runs the store's simulation: a few seconds of CPU time for each seed.
 
-use std::process::Command;
+use std::process::{Command, Output};
+
+fn run(arguments: &[&str]) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_jepsen"));
+    command.arg("simulate").args(arguments);
+    command.output().expect("jepsen runs")
+}
 
 fn report(arguments: &[&str]) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_jepsen"));
-    let output = command
-        .arg("simulate")
-        .args(arguments)
-        .output()
-        .expect("jepsen runs");
+    let output = run(arguments);
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{arguments:?}: {text}");
     text.into_owned()
 }
 
-/// Returns the report without its last line, which has the CPU time.
-fn simulate(arguments: &[&str]) -> String {
-    report(arguments)
-        .trim_end()
-        .rsplit_once('\n')
-        .unwrap_or_default()
-        .0
-        .to_owned()
+/// The hash of one seed's network traffic.
+fn trace(arguments: &[&str]) -> String {
+    let report = report(arguments);
+    let found = report.lines().find_map(|it| it.split_once("trace "));
+    found.expect("the report has a trace").1.to_owned()
 }
 
 #[test]
@@ -37,21 +35,28 @@ fn the_first_seeds_pass() {
 
 #[test]
 fn a_seed_repeats_its_trace() {
-    let trace = |seed| {
-        simulate(&["--seed", seed])
-            .split_once("trace")
-            .unwrap()
-            .1
-            .to_owned()
-    };
-    let traces = ["61", "62", "63"].map(trace);
-    assert_eq!(traces, ["61", "62", "63"].map(trace));
+    let traces = ["61", "62", "63"].map(|seed| trace(&["--seed", seed]));
+    let repeated = [
+        // The logs must not change a run either.
+        trace(&["--seed", "61", "--log", "info"]),
+        trace(&["--seed", "62"]),
+        trace(&["--seed", "63"]),
+    ];
+    assert_eq!(traces, repeated);
     assert_ne!(traces[0], traces[1]);
-    assert!(simulate(&["--seed", "61", "--log", "info"]).ends_with(&traces[0]));
 }
 
+/// The search starts at a cheap seed that reads registers. It tries one at a time, because with
+/// `--seeds` the other cores would run further seeds while the first one is confirmed.
 #[test]
 fn a_planted_stale_read_is_found() {
-    let report = simulate(&["--seeds", "200", "--planted", "stale-follower"]);
-    assert!(report.contains("failed: "), "{report}");
+    let finds_it = |seed: u32| {
+        let output = run(&["--seed", &seed.to_string(), "--planted", "stale-follower"]);
+        let report = String::from_utf8_lossy(&output.stdout);
+        let is_found = report.contains("failed: ");
+        let expected = i32::from(!is_found);
+        assert_eq!(output.status.code(), Some(expected), "{seed}: {report}");
+        is_found
+    };
+    assert!((6..206).any(finds_it));
 }
