@@ -19,16 +19,12 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::harness::{
-    Backend, TIMEOUT, TestProxy, config, ok, read_head, read_request, wait_for_backpressure,
+    Backend, TIMEOUT, TestProxy, config, ok, pattern, read_head, read_request,
+    wait_for_backpressure,
 };
 use crate::http2;
 
 const LARGE: usize = 10 * 1024 * 1024;
-
-/// A byte pattern that reveals any shift.
-fn pattern(len: usize) -> Vec<u8> {
-    (0..len).map(|at| (at % 251) as u8).collect()
-}
 
 /// An echo upstream built on hyper, an independent HTTP implementation. `/whole` responds with a
 /// length; `/stream` responds in chunks while the request is still arriving.

@@ -430,6 +430,15 @@ impl Blackhole {
     }
 }
 
+/// A byte pattern that reveals any shift.
+pub(crate) fn pattern(len: usize) -> Vec<u8> {
+    // In a debug build, copying is much faster than computing each byte.
+    let period = Vec::from_iter(0..251_u8);
+    let mut bytes = period.repeat(len.div_ceil(period.len()));
+    bytes.truncate(len);
+    bytes
+}
+
 /// A 200 with this body.
 pub(crate) fn ok(body: &str) -> Vec<u8> {
     status(200, body)

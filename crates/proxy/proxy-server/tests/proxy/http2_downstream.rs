@@ -12,15 +12,11 @@ use testkit::eventually;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 
-use crate::harness::{Backend, TestProxy, config, ok, read_head, read_request, status};
+use crate::harness::{Backend, TestProxy, config, ok, pattern, read_head, read_request, status};
 use crate::http2::{Client, FullResponse, Raw, fields, read_response, request_to, send_all};
 
 /// More than all flow-control windows and buffers on the path can hold.
 const LARGE: usize = 3 * 1024 * 1024;
-
-fn pattern(len: usize) -> Vec<u8> {
-    (0..len).map(|at| (at % 251) as u8).collect()
-}
 
 async fn start_proxy(backend: &Backend) -> TestProxy {
     let config = config("", "", &[backend.address]);

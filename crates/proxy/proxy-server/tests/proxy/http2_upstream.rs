@@ -15,7 +15,7 @@ use testkit::eventually;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Barrier, Semaphore, mpsc};
 
-use crate::harness::{Backend, TestProxy, config, wait_for_backpressure};
+use crate::harness::{Backend, TestProxy, config, pattern, wait_for_backpressure};
 use crate::http2::{
     Call, Client, DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, RST_STREAM, Raw, block,
     echo, fields, read_all, read_response, request_to, send_text, upstream,
@@ -23,10 +23,6 @@ use crate::http2::{
 
 /// More than all flow-control windows and buffers on the path can hold.
 const LARGE: usize = 3 * 1024 * 1024;
-
-fn pattern(len: usize) -> Vec<u8> {
-    (0..len).map(|at| (at % 251) as u8).collect()
-}
 
 /// A proxy in front of this upstream, with extra route and cluster settings.
 async fn start_proxy(backend: &Backend, route: &str, cluster: &str) -> TestProxy {

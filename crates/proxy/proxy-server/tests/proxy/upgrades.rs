@@ -190,11 +190,8 @@ impl Http2Tunnel {
     }
 }
 
-fn pattern(len: u32) -> Bytes {
-    (0..len)
-        .map(|at| (at % 251) as u8)
-        .collect::<Vec<_>>()
-        .into()
+fn pattern(len: usize) -> Bytes {
+    crate::harness::pattern(len).into()
 }
 
 /// Sends these bytes over an HTTP/1.1 tunnel, and returns everything received until it closes.
