@@ -25,7 +25,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, advance, sleep, timeout};
 
 /// An upper bound for any operation that succeeds.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -207,6 +207,20 @@ impl Drop for TestProxy {
 pub(crate) async fn settle() {
     if clock::is_paused() {
         sleep(Duration::from_millis(2)).await;
+    }
+}
+
+/// Sleeps at least this long on a paused clock, but skips 95% of the costly ticks.
+///
+/// Timers fire up to 95 ms late. The ticks after each jump complete the exchanges that they start.
+pub(crate) async fn fast_forward(duration: Duration) {
+    const TICKING: Duration = Duration::from_millis(5);
+    const JUMP: Duration = Duration::from_millis(95);
+    let end = Instant::now() + duration;
+    sleep(TICKING).await;
+    while Instant::now() < end {
+        advance(JUMP.min(end - Instant::now())).await;
+        sleep(TICKING).await;
     }
 }
 

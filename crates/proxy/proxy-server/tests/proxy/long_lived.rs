@@ -8,7 +8,7 @@ use proxy_config::compiled::CompiledConfig;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
-use crate::harness::{Backend, Client, TestProxy, compiled, config, ok, read_head};
+use crate::harness::{Backend, Client, TestProxy, compiled, config, fast_forward, ok, read_head};
 use crate::http2;
 
 /// An upstream that sends a head and one event at once, and the rest when `done` is set. It never
@@ -72,8 +72,9 @@ async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
         .await
         .0;
     let silent_call = client.start(call("/silent", "10M"), true).await.0;
+    fast_forward(Duration::from_secs(600)).await;
     let late = async { (silent.await.unwrap(), silent_call.await.unwrap()) };
-    let (silent, silent_call) = tokio::time::timeout(Duration::from_secs(700), late)
+    let (silent, silent_call) = tokio::time::timeout(Duration::from_secs(100), late)
         .await
         .unwrap();
     assert_eq!(silent.status(), 504);

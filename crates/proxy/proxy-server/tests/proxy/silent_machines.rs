@@ -22,8 +22,8 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use crate::harness::{
-    Backend, Blackhole, Client, Response, TIMEOUT, TestProxy, config, fresh_address, ok,
-    read_request,
+    Backend, Blackhole, Client, Response, TIMEOUT, TestProxy, config, fast_forward, fresh_address,
+    ok, read_request,
 };
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(90);
@@ -255,7 +255,7 @@ async fn unsent_requests_pass_any_number_of_silent_endpoints_without_the_budget(
     // No request tests them.
     let connects = proxy.metric("cluster_upstream_cx_total", "");
     for _ in 0..10 {
-        tokio::time::sleep(Duration::from_secs(10)).await;
+        fast_forward(Duration::from_secs(10)).await;
         assert_eq!(proxy.get("/").await.text(), "done");
     }
     assert_eq!(proxy.metric("cluster_upstream_cx_total", ""), connects);
@@ -268,9 +268,9 @@ async fn an_address_is_forgotten_when_no_cluster_has_it() {
     let reachability = proxy.server.reachability().clone();
     reachability.suspect(hole.address);
     reachability.suspect(fresh_address());
-    tokio::time::sleep(LONG_TIMEOUT).await;
+    fast_forward(LONG_TIMEOUT).await;
     assert_eq!(*reachability.unreachable(), [hole.address].into());
     proxy.apply(&config("", "", &[backend.address])).await;
-    tokio::time::sleep(LONG_TIMEOUT).await;
+    fast_forward(LONG_TIMEOUT).await;
     assert!(reachability.unreachable().is_empty());
 }

@@ -11,7 +11,9 @@ use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
 use super::{ACCEPT_ALL, DROP_ALL, Machine, late_response, standby, with_standby};
-use crate::harness::{Backend, Blackhole, TestProxy, config, fresh_address, ok, read_request};
+use crate::harness::{
+    Backend, Blackhole, TestProxy, config, fast_forward, fresh_address, ok, read_request,
+};
 
 const POST: &str = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n";
 
@@ -188,7 +190,7 @@ async fn a_tcp_connection_leaves_an_unreachable_endpoint_only_for_one_that_accep
         if other == standby.address {
             assert_eq!(late_response(&mut client).await.text(), "standby POST");
         } else {
-            sleep(Duration::from_secs(60)).await;
+            fast_forward(Duration::from_secs(60)).await;
         }
         assert_eq!(proxy.metric("cluster_upstream_cx_total", ""), connects);
         let failures = proxy.metric("cluster_upstream_cx_connect_fail_total", "");
@@ -232,7 +234,7 @@ async fn peak_ewma_loses_few_requests_of_a_quiet_site_to_a_broken_application() 
         for _ in 0..100 {
             client.send(POST).await;
             lost += u32::from(late_response(&mut client).await.status != 200);
-            sleep(Duration::from_millis(1200)).await;
+            fast_forward(Duration::from_millis(1200)).await;
         }
         assert!(lost <= 4, "{lost} were lost; hangs: {hangs}");
     }
