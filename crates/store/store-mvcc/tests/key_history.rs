@@ -441,6 +441,7 @@ impl Run {
     fn assert_truthful(&self, range: &KeyRange) {
         let image = self.machine.image();
         for revision in 1..self.states.len() {
+            let difference = self.difference(range, revision);
             for target in [
                 RestoreTarget::Revision(revision as i64),
                 RestoreTarget::Time(10 * revision as u64),
@@ -449,7 +450,7 @@ impl Run {
                 let Ok(restored) = image.plan_partial_restore(range, target) else {
                     continue;
                 };
-                let mut expected = self.difference(range, revision);
+                let mut expected = difference.clone();
                 expected.retain(|key, value| {
                     let is_forgotten = restored.forgotten_revision.is_some()
                         && value.is_some()
