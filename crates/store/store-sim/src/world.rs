@@ -1,11 +1,13 @@
 //! The loop that advances all machines, and the simulation that the calling thread runs.
 
 use std::cell::{Cell, RefCell};
+use std::future::{pending, poll_fn};
 use std::io;
 use std::net::Ipv4Addr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Poll, ready};
 use std::time::{Duration, SystemTime};
 
 use host::{BoxFuture, SimulatedHost, SimulatedStream};
@@ -73,21 +75,13 @@ pub fn run<T>(seed: u64, main: impl Future<Output = T>) -> T {
     WORLD.set(Some(world.clone()));
     let _cleanup = Cleanup;
     let client = Process::new(world.hardware(CLIENT));
-    let (mut main, mut now, mut length) = (pin!(main), origin, BUSY_STEP);
-    loop {
-        let end = now + length;
-        if let Some(output) = world.step(&client, now, end, &mut main) {
-            return output;
-        }
-        let mut is_busy = false;
-        for process in world.processes.borrow().iter().filter(|it| !it.is_paused) {
-            world.step(process, now, end, std::future::pending::<()>());
-            let _entered = process.runtime.enter();
-            is_busy |= process.hardware.disk.step(end);
-        }
-        is_busy |= world.network.deliver(end);
-        (now, length) = (end, if is_busy { BUSY_STEP } else { IDLE_STEP });
-    }
+    let (mut main, mut output) = (pin!(main), None);
+    let mut completion = poll_fn(|context| {
+        output = Some(ready!(main.as_mut().poll(context)));
+        Poll::Ready(())
+    });
+    world.run(&client, &mut completion);
+    output.expect("`main` has completed")
 }
 
 /// The network of the running simulation.
@@ -145,14 +139,36 @@ impl World {
         })
     }
 
-    /// Runs the tasks of `process`, and `main`, until the time is `end`.
-    fn step<T>(
+    /// Advances all machines until `main` completes.
+    ///
+    /// Generic code would be compiled in the caller's crate, which a debug build does not optimise.
+    fn run(&self, client: &Process, main: &mut (dyn Future<Output = ()> + Unpin)) {
+        let (mut now, mut length) = (self.origin, BUSY_STEP);
+        loop {
+            let end = now + length;
+            if self.step(client, now, end, main) {
+                return;
+            }
+            let mut is_busy = false;
+            for process in self.processes.borrow().iter().filter(|it| !it.is_paused) {
+                self.step(process, now, end, &mut pending::<()>());
+                let _entered = process.runtime.enter();
+                is_busy |= process.hardware.disk.step(end);
+            }
+            is_busy |= self.network.deliver(end);
+            (now, length) = (end, if is_busy { BUSY_STEP } else { IDLE_STEP });
+        }
+    }
+
+    /// Runs the tasks of `process`, and `main`, until the time is `end`. Returns whether `main` has
+    /// completed.
+    fn step(
         &self,
         process: &Process,
         start: Instant,
         end: Instant,
-        main: impl Future<Output = T>,
-    ) -> Option<T> {
+        main: &mut (dyn Future<Output = ()> + Unpin),
+    ) -> bool {
         self.current.set(process.hardware.ip);
         host::simulate(Some(process.hardware.clone()));
         process.runtime.block_on(async {
@@ -161,7 +177,7 @@ impl World {
             if !behind.is_zero() {
                 advance(behind).await;
             }
-            timeout_at(end, main).await.ok()
+            timeout_at(end, main).await.is_ok()
         })
     }
 }
