@@ -226,18 +226,23 @@ fn wait_for_quorum(server: &Node) {
 }
 
 #[test]
-fn a_services_waits_and_writes_survive_dead_and_silent_servers() {
+fn a_service_uses_its_keys_through_outages_of_the_servers() {
     let mut mesh = mesh_with_agent(&[]);
+    without_a_quorum_a_service_gets_only_marked_reads(&mut mesh);
+    a_services_waits_and_writes_survive_dead_and_silent_servers(&mut mesh);
+}
+
+fn a_services_waits_and_writes_survive_dead_and_silent_servers(mesh: &mut SecureMesh) {
     // The agent uses one of them.
     for index in 0..3 {
-        survive(&mut mesh, &format!("killed{index}"), |mesh| {
+        survive(mesh, &format!("killed{index}"), |mesh| {
             mesh.nodes[index].kill();
         });
         mesh.nodes[index].start();
         wait_for_quorum(&mesh.nodes[index]);
     }
     for index in 0..3 {
-        survive(&mut mesh, &format!("frozen{index}"), |mesh| {
+        survive(mesh, &format!("frozen{index}"), |mesh| {
             mesh.nodes[index].signal(Signal::STOP);
         });
         mesh.nodes[index].signal(Signal::CONT);
@@ -245,9 +250,8 @@ fn a_services_waits_and_writes_survive_dead_and_silent_servers() {
     }
 }
 
-#[test]
-fn without_a_quorum_a_service_gets_only_marked_reads() {
-    let mut mesh = mesh_with_agent(&[]);
+/// The service must have no keys yet.
+fn without_a_quorum_a_service_gets_only_marked_reads(mesh: &mut SecureMesh) {
     let [mut keys, mut strict, mut writer] = [(); 3].map(|()| Keys::open(&mesh.nodes[3]));
     keys.put("/workers", "4").expect(204);
     let fresh = keys.get("/?stale=true").expect(200);
@@ -277,6 +281,8 @@ fn without_a_quorum_a_service_gets_only_marked_reads() {
     wait_for_quorum(&mesh.nodes[1]);
     writer.put("/workers", "5").expect(204);
     assert_eq!(json_of(&keys.expect(200)), json!({ "workers": "5" }));
+    mesh.nodes[2].start();
+    wait_for_quorum(&mesh.nodes[2]);
 }
 
 /// Freezes the followers, and kills the leader once it has proposed a write of `/a`. Returns it.
