@@ -9,7 +9,9 @@ use rustix::process::Signal;
 use crate::harness::{Node, SecureMesh, Upstream, real_timeouts, until, until_some};
 
 const SERVERS: usize = 3;
-const KEY: &str = "/skein/keys/default/shop/a";
+/// One for each part of the test, so that each must obtain a certificate.
+const SERVICES: &str = "[{kind: Service, name: blog, keys: true, nodes: all}, \
+                        {kind: Service, name: shop, keys: true, nodes: all}]";
 
 /// The inodes of the sockets that `node` has to client ports.
 fn connections(node: &Node) -> BTreeSet<String> {
@@ -32,8 +34,9 @@ fn is_fed(agent: &Node) -> bool {
 }
 
 /// Needs a service certificate and the relay of keys.
-fn puts_a_key(agent: &Node) -> bool {
-    let mut put = agent.run(&["shop", "--", env!("CARGO_BIN_EXE_skein"), "put", KEY, "1"]);
+fn puts_a_key(agent: &Node, service: &str) -> bool {
+    let key = format!("/skein/keys/default/{service}/a");
+    let mut put = agent.run(&[service, "--", env!("CARGO_BIN_EXE_skein"), "put", &key, "1"]);
     put.output().unwrap().status.success()
 }
 
@@ -55,22 +58,25 @@ fn settled(agent: &Node) -> BTreeSet<String> {
     })
 }
 
-fn start() -> SecureMesh {
+#[test]
+fn an_agent_keeps_one_connection_to_each_server() {
+    real_timeouts();
     let mut mesh = SecureMesh::for_services(SERVERS);
     mesh.add_agent(&[]);
-    mesh.apply("{kind: Service, name: shop, keys: true, nodes: all}");
-    mesh
+    mesh.apply(SERVICES);
+    a_stopped_server_loses_its_streams_and_a_killed_one_its_connection(&mut mesh);
+    mesh.wait_formed();
+    calls_and_stalled_servers_cause_no_new_connection(&mesh);
 }
 
-#[test]
-fn calls_and_stalled_servers_cause_no_new_connection() {
-    real_timeouts();
-    let mesh = start();
+fn calls_and_stalled_servers_cause_no_new_connection(mesh: &SecureMesh) {
     let (servers, agent) = (&mesh.nodes[..SERVERS], &mesh.nodes[SERVERS]);
     let known = settled(agent);
     let upstream = Upstream::start("shop", (Ipv4Addr::LOCALHOST, 0));
     let _run = agent.instance("shop", upstream.address.port(), &[]);
-    until_on(agent, &known, "a key is written", || puts_a_key(agent));
+    until_on(agent, &known, "a key is written", || {
+        puts_a_key(agent, "shop")
+    });
 
     servers.iter().for_each(|it| it.signal(Signal::STOP));
     until_on(agent, &known, "the agent has tried every server", || {
@@ -79,21 +85,19 @@ fn calls_and_stalled_servers_cause_no_new_connection() {
     });
     servers.iter().for_each(|it| it.signal(Signal::CONT));
     until_on(agent, &known, "the streams are back", || {
-        is_fed(agent) && puts_a_key(agent)
+        is_fed(agent) && puts_a_key(agent, "shop")
     });
 }
 
-#[test]
-fn a_stopped_server_loses_its_streams_and_a_killed_one_its_connection() {
-    real_timeouts();
-    let mut mesh = start();
+/// The agent must not have failed over yet, so that its calls prefer the server that feeds it.
+fn a_stopped_server_loses_its_streams_and_a_killed_one_its_connection(mesh: &mut SecureMesh) {
     let (servers, agent) = (&mesh.nodes[..SERVERS], &mesh.nodes[SERVERS]);
     let known = settled(agent);
     let feeds = |index: usize| servers[index].metric("skein_feed_streams") == 1.0;
     let source = until_some("a server feeds", || (0..SERVERS).find(|it| feeds(*it)));
 
     servers[source].signal(Signal::STOP);
-    until_on(agent, &known, "calls move", || puts_a_key(agent));
+    until_on(agent, &known, "calls move", || puts_a_key(agent, "blog"));
     until_on(agent, &known, "the feed moves", || {
         (0..SERVERS).any(|it| it != source && feeds(it))
     });
