@@ -5,17 +5,30 @@ use std::io::Write;
 use std::process::Stdio;
 
 use serde_json::Value;
+use store_client::{Client, ClientOptions};
 
-use crate::harness::{CommandOutput, Mesh, Node, real_timeouts, skein, until};
+use crate::harness::{CommandOutput, Mesh, Node, WAIT_TIMEOUT, real_timeouts, skein, until};
 
 const CLUSTER: &str = "kind: Cluster\nname: web\nendpoints: [\"127.0.0.1:1\"]\n";
 
+/// Writes the numbers from 0 to 19 in order, each to the key that `key_of` returns for it.
+#[tokio::main(flavor = "current_thread")]
+async fn put_numbers(mesh: &Mesh, key_of: fn(usize) -> String) {
+    let options = ClientOptions {
+        deadline: WAIT_TIMEOUT,
+        ..ClientOptions::default()
+    };
+    let client =
+        Client::new(mesh.nodes.iter().map(Node::client), options).expect("valid endpoints");
+    for number in 0..20 {
+        let put = client.keys().put(key_of(number), number.to_string());
+        Box::pin(put).await.expect("written");
+    }
+}
+
 /// Writes keys with history, and config.
 fn fill(mesh: &Mesh) {
-    for index in 0..20 {
-        let key = format!("k/{}", index % 6);
-        mesh.skein(&["put", &key, &index.to_string()]).ok();
-    }
+    put_numbers(mesh, |number| format!("k/{}", number % 6));
     mesh.skein(&["del", "k/5"]).ok();
     mesh.apply(CLUSTER);
 }
@@ -262,10 +275,7 @@ fn a_mesh_that_lost_its_quorum_is_recovered_from_one_disk() {
     assert!(output.contains("quorum is not lost"), "{output}");
     mesh.nodes[leader].start();
     mesh.wait_formed();
-    for index in 0..20 {
-        mesh.skein(&["put", &format!("late/{index}"), "x", "--timeout", "20s"])
-            .ok();
-    }
+    put_numbers(&mesh, |number| format!("late/{number}"));
     // With two members left, both have every acknowledged write.
     let before = rows(&mesh.nodes[leader]);
     mesh.nodes[leader].kill();
