@@ -3,8 +3,9 @@
 use std::net::Ipv4Addr;
 
 use mesh_identity::CredentialsDir;
-use store_api::etcdserverpb::PutRequest;
 use store_api::etcdserverpb::kv_client::KvClient;
+use store_api::etcdserverpb::request_op::Request;
+use store_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use tonic::transport::Endpoint;
 
 use super::discovery::address_of;
@@ -19,20 +20,22 @@ async fn register_other_endpoints(server: &Node) {
     let credentials = CredentialsDir::of_node(&server.data).load().unwrap();
     let endpoint = Endpoint::from_shared(format!("http://{}", server.address(2379))).unwrap();
     let channel = endpoint.connect_with_connector_lazy(credentials.unwrap().dialer().unwrap());
-    let mut puts = tokio::task::JoinSet::new();
-    for index in 1..=1000 {
-        if puts.len() == 20 {
-            puts.join_next().await.unwrap().unwrap();
-        }
-        let mut client = KvClient::new(channel.clone());
-        let request = PutRequest {
+    let mut client = KvClient::new(channel);
+    let put = |index: u16| RequestOp {
+        request: Some(Request::RequestPut(PutRequest {
             key: format!("/skein/endpoints/default/other/{index}").into(),
             value: format!("10.0.0.1:{index}").into(),
             ..PutRequest::default()
+        })),
+    };
+    // A transaction has at most 128 operations.
+    for first in (1..=1000).step_by(100) {
+        let request = TxnRequest {
+            success: (first..first + 100).map(put).collect(),
+            ..TxnRequest::default()
         };
-        puts.spawn(async move { client.put(request).await.unwrap() });
+        client.txn(request).await.unwrap();
     }
-    puts.join_all().await;
 }
 
 /// The instances of each of [`SERVICES`] that `node` knows.
