@@ -24,6 +24,8 @@ echo "$2 ${MODE:-unset}" >> "$1"
 SKEIN_PARENT_PID=$$ "$0" upstream --name "$MODE" --listen "$2" &
 wait
 "#;
+/// Several calls fall into the 200 ms for which a restart of [`APPLICATION`] closes its port.
+const CALL_INTERVAL: Duration = Duration::from_millis(25);
 const INSTANCES: &str = "instances";
 const WORKERS: &str = "workers";
 
@@ -136,7 +138,7 @@ fn instances_restart_one_at_a_time_through_crashes_and_outages() {
             while ended.try_recv() == Err(TryRecvError::Empty) {
                 let response = caller.request("POST", URL, &["content-length: 0"]);
                 assert_eq!(response.status, 200, "{}", response.body);
-                std::thread::sleep(Duration::from_millis(10));
+                std::thread::sleep(CALL_INTERVAL);
             }
         });
         change(&mesh, "first");
