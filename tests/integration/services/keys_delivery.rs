@@ -165,11 +165,19 @@ fn an_application_starts_on_a_rebooted_node_while_no_server_responds() {
 }
 
 #[test]
-fn a_stale_read_gets_the_newer_of_the_nodes_copy_and_a_servers_state() {
+fn reads_continue_through_a_full_disk_and_the_loss_of_the_quorum() {
     real_timeouts();
-    let mut mesh = SecureMesh::for_services(3);
+    let mut mesh = SecureMesh::for_services_with(3, &[], &["--wal-segment-size", "16KiB"]);
     let agent = mesh.add_agent(&[]);
     mesh.apply(SERVICE);
+    a_waiting_read_continues_when_its_nodes_store_restarts(&mut mesh);
+    a_stale_read_gets_the_newer_of_the_nodes_copy_and_a_servers_state(&mut mesh, agent);
+}
+
+fn a_stale_read_gets_the_newer_of_the_nodes_copy_and_a_servers_state(
+    mesh: &mut SecureMesh,
+    agent: usize,
+) {
     put(&mesh.nodes[0], "1");
     assert!(!Reader::start(&mesh.nodes[0]).send("").expect_workers("1"));
     wait_until_restartable(&mesh.nodes[0]);
@@ -333,16 +341,13 @@ fn a_server_waits_for_its_services_keys_in_its_own_store() {
     }
 }
 
-#[test]
-fn a_waiting_read_continues_when_its_nodes_store_restarts() {
+/// Leaves the third server on a small disk.
+fn a_waiting_read_continues_when_its_nodes_store_restarts(mesh: &mut SecureMesh) {
     let mut mount = Node::mount_namespace();
     mount.args(["mount", "-t", "tmpfs", "small", "/tmp"]);
     if testkit::cannot_run(&mut mount, "this user cannot mount a tmpfs with `unshare`") {
         return;
     }
-    real_timeouts();
-    let mut mesh = SecureMesh::for_services_with(3, &[], &["--wal-segment-size", "16KiB"]);
-    mesh.apply(SERVICE);
     put(&mesh.nodes[0], "1");
     mesh.nodes[2].stop();
     mesh.nodes[2].start_on_small_disk("true");
