@@ -159,8 +159,15 @@ fn init_and_join_refuse_the_data_directory_of_a_mesh_without_the_built_in_ca() {
 }
 
 #[test]
-fn each_node_reports_its_mesh_and_what_that_survives() {
+fn a_mesh_grows_to_three_servers_and_an_agent() {
     let mut mesh = SecureMesh::start(1);
+    each_node_reports_its_mesh_and_what_that_survives(&mut mesh);
+    a_token_does_not_stay_in_the_process_list(&mesh.nodes[3]);
+    a_server_cannot_join_with_the_address_of_another_one(&mut mesh);
+}
+
+/// Adds two servers and an agent to a mesh of one.
+fn each_node_reports_its_mesh_and_what_that_survives(mesh: &mut SecureMesh) {
     let id = mesh.nodes[0].status().unwrap()["mesh_id"].clone();
     let id = id.as_str().unwrap();
     let founded = format!("Founded mesh {id} on {}.", mesh.nodes[0].address(0).ip());
@@ -228,27 +235,21 @@ fn without_a_terminal_only_a_token_that_the_mesh_never_issued_raises_a_problem()
     wait_for_problem(&mesh, false);
 }
 
-#[test]
-fn a_server_cannot_join_with_the_address_of_another_one() {
-    let mut mesh = SecureMesh::start(2);
+fn a_server_cannot_join_with_the_address_of_another_one(mesh: &mut SecureMesh) {
     let token = mesh.token("server", &[]);
     let copied = mesh.nodes[1].address(2380).to_string();
     let node = mesh
         .prepare_join(&token)
         .with(&["--advertise-peer-addr", &copied]);
     assert_fails(&node, 1, &format!("another machine at {copied}"));
-    assert_eq!(listed(&mesh, &token)["used"], 0);
+    assert_eq!(listed(mesh, &token)["used"], 0);
 }
 
-#[test]
-fn a_token_does_not_stay_in_the_process_list() {
-    let mut mesh = SecureMesh::start(1);
-    let token = mesh.token("agent", &[]);
-    let node = mesh.prepare(&["join", &token]);
-    let index = mesh.add(node);
-    let arguments = std::fs::read(format!("/proc/{}/cmdline", mesh.nodes[index].pid())).unwrap();
+/// `node` was started with a token as an argument.
+fn a_token_does_not_stay_in_the_process_list(node: &Node) {
+    let arguments = std::fs::read(format!("/proc/{}/cmdline", node.pid())).unwrap();
     let arguments = String::from_utf8(arguments).unwrap();
-    assert!(arguments.contains("join") && !arguments.contains(&token));
+    assert!(arguments.contains("join") && !arguments.contains("skein1_"));
 }
 
 #[test]
