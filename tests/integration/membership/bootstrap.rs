@@ -10,12 +10,19 @@ fn mesh_ids(mesh: &Mesh) -> Vec<String> {
 }
 
 #[test]
-fn three_nodes_form_one_mesh_that_survives_a_full_restart() {
+fn three_nodes_form_one_mesh_that_survives_restarts_and_moves() {
     real_timeouts();
     let mut mesh = Mesh::start(3);
-    let before = mesh_ids(&mesh);
-    assert_eq!(before.len(), 1, "{before:?}");
+    let ids = mesh_ids(&mesh);
+    assert_eq!(ids.len(), 1, "{ids:?}");
     mesh.skein(&["put", "kept", "yes"]).ok();
+    the_mesh_survives_a_full_restart(&mut mesh);
+    members_that_all_moved_at_once_find_each_other_by_gossip(&mut mesh);
+    a_member_that_moved_is_updated_and_still_votes(&mut mesh);
+}
+
+fn the_mesh_survives_a_full_restart(mesh: &mut Mesh) {
+    let before = mesh_ids(mesh);
     for node in &mut mesh.nodes {
         node.kill();
     }
@@ -23,7 +30,7 @@ fn three_nodes_form_one_mesh_that_survives_a_full_restart() {
         node.start();
     }
     mesh.wait_formed();
-    assert_eq!(mesh_ids(&mesh), before);
+    assert_eq!(mesh_ids(mesh), before);
     assert_eq!(mesh.skein(&["get", "kept"]).ok().stdout.trim(), "yes");
 }
 
@@ -199,17 +206,13 @@ fn start_moved(mesh: &mut Mesh, index: usize, port: u16) {
     mesh.nodes[index].start();
 }
 
-#[test]
-fn a_member_that_moved_is_updated_and_still_votes() {
-    real_timeouts();
-    let mut mesh = Mesh::start(3);
-    mesh.skein(&["put", "kept", "yes"]).ok();
+fn a_member_that_moved_is_updated_and_still_votes(mesh: &mut Mesh) {
     let moved = (mesh.leader() + 1) % 3;
-    move_to(&mut mesh, moved, 2390);
+    move_to(mesh, moved, 2391);
     let name = mesh.nodes[moved].name.clone();
-    let url = format!("http://{}:2390", mesh.nodes[moved].ip);
+    let url = format!("http://{}:2391", mesh.nodes[moved].ip);
     until("all record the new address", || {
-        (0..3).all(|index| recorded(&mesh, index, &name).is_some_and(|(peer, _)| peer == url))
+        (0..3).all(|index| recorded(mesh, index, &name).is_some_and(|(peer, _)| peer == url))
     });
     // The two remaining members form a quorum only through the new address.
     let lost = (moved + 1) % 3;
@@ -233,27 +236,23 @@ fn a_mesh_of_one_records_its_own_move() {
     assert_eq!(mesh.skein(&["get", "kept"]).ok().stdout, "yes\n");
 }
 
-#[test]
-fn members_that_all_moved_at_once_find_each_other_by_gossip() {
-    real_timeouts();
-    let mut mesh = Mesh::start(3);
-    let before = mesh_ids(&mesh);
-    mesh.skein(&["put", "kept", "yes"]).ok();
+fn members_that_all_moved_at_once_find_each_other_by_gossip(mesh: &mut Mesh) {
+    let before = mesh_ids(mesh);
     for node in &mut mesh.nodes {
         node.kill();
     }
     for index in 0..3 {
-        start_moved(&mut mesh, index, 2390);
+        start_moved(mesh, index, 2390);
     }
     mesh.wait_formed();
     for index in 0..3 {
         let url = format!("http://{}:2390", mesh.nodes[index].ip);
         let name = mesh.nodes[index].name.clone();
         until("every node records every address", || {
-            (0..3).all(|via| recorded(&mesh, via, &name).is_some_and(|(peer, _)| peer == url))
+            (0..3).all(|via| recorded(mesh, via, &name).is_some_and(|(peer, _)| peer == url))
         });
     }
-    assert_eq!(mesh_ids(&mesh), before);
+    assert_eq!(mesh_ids(mesh), before);
     assert_eq!(mesh.skein(&["get", "kept"]).ok().stdout, "yes\n");
 }
 
