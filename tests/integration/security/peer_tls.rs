@@ -113,9 +113,15 @@ fn nodes_replicate_and_forward_over_tls_and_reject_untrusted_peers() {
 }
 
 #[test]
-fn a_new_leader_is_elected_over_tls() {
+fn peer_tls_survives_an_election_and_a_change_of_the_ca() {
     real_timeouts();
-    let (mut mesh, _, _) = start();
+    let (mut mesh, ca, pairs) = start();
+    a_new_leader_is_elected_over_tls(&mut mesh);
+    mesh.wait_formed();
+    nodes_migrate_to_a_new_ca_without_a_restart(&mut mesh, &ca, &pairs);
+}
+
+fn a_new_leader_is_elected_over_tls(mesh: &mut Mesh) {
     let leader = mesh.leader();
     mesh.nodes[leader].kill();
     let survivor = (leader + 1) % 3;
@@ -128,14 +134,11 @@ fn a_new_leader_is_elected_over_tls() {
     });
 }
 
-#[test]
-fn nodes_migrate_to_a_new_ca_without_a_restart() {
-    real_timeouts();
-    let (mut mesh, ca, pairs) = start();
+fn nodes_migrate_to_a_new_ca_without_a_restart(mesh: &mut Mesh, ca: &Authority, pairs: &[Pair]) {
     mesh.skein(&["put", "a", "one"]).ok();
     let new = Authority::new(mesh.dir.path(), "new-ca");
     std::fs::copy(&new.pem, &ca.pem).unwrap();
-    for (node, pair) in mesh.nodes.iter().zip(&pairs) {
+    for (node, pair) in mesh.nodes.iter().zip(pairs) {
         new.issue(&format!("{}-new", node.name), &[node.ip])
             .replace(pair);
     }
