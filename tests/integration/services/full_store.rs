@@ -2,9 +2,16 @@
 
 use std::net::Ipv4Addr;
 
+use mesh_identity::CredentialsDir;
+use store_api::etcdserverpb::PutRequest;
+use store_api::etcdserverpb::kv_client::KvClient;
+use tonic::transport::Endpoint;
+
 use crate::harness::{Lines, Node, SecureMesh, Upstream, real_timeouts};
 
 const CONFIG: &str = "{kind: Service, name: api}\n---\n{kind: Service, name: web}";
+/// More values than fit into the store.
+const VALUES_MAX: usize = 100;
 const REGISTERED: &str = "skein: registered as an instance of api";
 
 fn run(node: &Node, upstream: &Upstream) -> Lines {
@@ -28,9 +35,32 @@ fn expect(lines: &Lines, text: &str) {
     }
 }
 
-/// Writes `value` below `prefix` until the store refuses it.
+/// Writes `value` below `prefix` over one connection, and returns the number of the first key that
+/// fails.
+#[tokio::main(flavor = "current_thread")]
+async fn put_until_error(server: &Node, prefix: &str, value: &str) -> usize {
+    let credentials = CredentialsDir::of_node(&server.data).load().unwrap();
+    let endpoint = Endpoint::from_shared(format!("http://{}", server.address(2379))).unwrap();
+    let channel = endpoint.connect_with_connector_lazy(credentials.unwrap().dialer().unwrap());
+    let mut client = KvClient::new(channel);
+    for number in 0..VALUES_MAX {
+        let request = PutRequest {
+            key: format!("{prefix}{number}").into(),
+            value: value.to_owned().into(),
+            ..PutRequest::default()
+        };
+        if client.put(request).await.is_err() {
+            return number;
+        }
+    }
+    panic!("the store accepts {VALUES_MAX} values below {prefix}");
+}
+
+/// Writes `value` below `prefix` until the store refuses it to a command.
 fn fill(mesh: &SecureMesh, prefix: &str, value: &str) {
-    let mut puts = (0..100).map(|n| mesh.skein(&["put", &format!("{prefix}{n}"), value]));
+    let first = put_until_error(&mesh.nodes[0], prefix, value);
+    let mut puts =
+        (first..VALUES_MAX).map(|n| mesh.skein(&["put", &format!("{prefix}{n}"), value]));
     let refusal = puts.find(|it| it.code != 0).unwrap().stderr;
     assert!(refusal.contains("space exceeded"), "{refusal}");
 }
