@@ -41,7 +41,7 @@ fn state(server: &Node, name: &str) -> Value {
 }
 
 #[test]
-fn cells_form_by_zone_and_dissolve_when_the_size_is_raised() {
+fn cells_form_by_zone_share_rate_limits_and_dissolve_when_the_size_is_raised() {
     real_timeouts();
     let mut mesh = SecureMesh::start_with(1, &[], SMALL_CELLS);
     let [a, b, c] = add_agents(&mut mesh, ["west", "west", "east"]);
@@ -61,6 +61,7 @@ fn cells_form_by_zone_and_dissolve_when_the_size_is_raised() {
         assert_eq!(node["config_revision"], status["config_revision"]);
     }
     assert!(!mesh.nodes[0].log().contains("peer restarted"));
+    a_mesh_wide_rate_limit_counts_every_cell_once(&mesh);
 
     mesh.nodes[b].kill();
     assert!(mesh.nodes[c].stop().success());
@@ -228,10 +229,8 @@ fn an_agent_that_no_datagram_reaches_at_its_address_is_synced_and_reported() {
     );
 }
 
-#[test]
-fn a_mesh_wide_rate_limit_counts_every_cell_once() {
-    let mut mesh = SecureMesh::start_with(1, &[], SMALL_CELLS);
-    add_agents(&mut mesh, ["west", "west", "east"]);
+/// `mesh` has one server and three agents in two cells.
+fn a_mesh_wide_rate_limit_counts_every_cell_once(mesh: &SecureMesh) {
     mesh.apply(
         "{kind: Listener, name: web, bind: ':8080', protocol: http}\n---\n\
          {kind: VirtualHost, name: api, domains: ['*'], routes: [{respond: {status: 200}}], \
