@@ -122,9 +122,14 @@ fn a_service_on_an_agent_is_called_by_name_under_its_policy() {
 }
 
 #[test]
-fn a_partly_healthy_zone_does_not_spill_over() {
+fn calls_to_static_instances_stay_in_their_zone_while_it_has_a_healthy_one() {
     let mut mesh = SecureMesh::for_services_with(1, &["--zone", "a"], &[]);
     mesh.add_agent(&["--label", "zone=b"]);
+    static_instances_follow_the_config_and_calls_prefer_their_zone(&mesh);
+    a_partly_healthy_zone_does_not_spill_over(&mesh);
+}
+
+fn a_partly_healthy_zone_does_not_spill_over(mesh: &Mesh) {
     let [near, failing, far] =
         ["near", "failing", "far"].map(|name| Upstream::start(name, (Ipv4Addr::LOCALHOST, 0)));
     mesh.apply(&format!(
@@ -143,10 +148,8 @@ fn a_partly_healthy_zone_does_not_spill_over() {
     }
 }
 
-#[test]
-fn static_instances_follow_the_config_and_calls_prefer_their_zone() {
-    let mut mesh = SecureMesh::for_services_with(1, &["--zone", "a"], &[]);
-    mesh.add_agent(&["--label", "zone=b"]);
+/// The agent must not have hosted an instance yet, so that its service port is still free.
+fn static_instances_follow_the_config_and_calls_prefer_their_zone(mesh: &Mesh) {
     let (near, far) = (&mesh.nodes[0], &mesh.nodes[1]);
     let [a, b] = ["a", "b"].map(|name| Upstream::start(name, (Ipv4Addr::LOCALHOST, 0)));
     let path = mesh.dir.path().join("greeter.sock");
@@ -189,11 +192,9 @@ fn static_instances_follow_the_config_and_calls_prefer_their_zone() {
 
     a.fail_health_checks();
     until("the other zone responds", || responder(near) == "b / 0\n");
-    assert_eq!(instances(&mesh, "api")[0]["state"], "unhealthy");
+    assert_eq!(instances(mesh, "api")[0]["state"], "unhealthy");
     mesh.apply(&config(""));
-    until("one instance is left", || {
-        instances(&mesh, "api").len() == 1
-    });
+    until("one instance is left", || instances(mesh, "api").len() == 1);
 }
 
 fn serve_greeting(listener: UnixListener) {
