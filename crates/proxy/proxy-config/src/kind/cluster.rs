@@ -291,7 +291,7 @@ impl ResourceKind for ClusterSpec {
             port: None,
             http: self.http(),
             grpc_http: self.grpc_http(),
-            http2: http2.compile(),
+            http2: http2.compile_for_cluster(),
             http_options: http_options
                 .with_head_limits(max_response_head_size, max_response_headers),
             balance,

@@ -10,6 +10,9 @@ use crate::validation::Validator;
 use crate::value::units::Size;
 
 const DEFAULT_STREAMS: u32 = 1024;
+/// nghttp2, and so Node, closes a connection after a burst of 1,000 resets. Clients can cancel all of
+/// a connection's streams at once, after the 100 resets at which it is replaced.
+const DEFAULT_CLUSTER_STREAMS: u32 = 900;
 const DEFAULT_INITIAL_WINDOW: u32 = 256 << 10;
 const DEFAULT_MAX_WINDOW: u32 = 16 << 20;
 const STREAMS: RangeInclusive<u32> = 1..=65_536;
@@ -23,7 +26,7 @@ pub struct Http2Spec {
     /// The maximum number of concurrent streams on one connection, 1 to 65536. A cluster opens
     /// another connection at this limit, or at the endpoint's if that is lower.
     ///
-    /// Default: `1024`.
+    /// Default: `1024`, or `900` for a Cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_concurrent_streams: Option<u32>,
     /// The flow-control window that each stream starts with, 64KiB to 32MiB. Every stream whose
@@ -59,6 +62,15 @@ impl Http2Spec {
         );
     }
 
+    pub(crate) fn compile_for_cluster(&self) -> Http2Options {
+        Http2Options {
+            max_concurrent_streams: self
+                .max_concurrent_streams
+                .unwrap_or(DEFAULT_CLUSTER_STREAMS),
+            ..self.compile()
+        }
+    }
+
     pub(crate) fn compile(&self) -> Http2Options {
         let Self {
             max_concurrent_streams,
@@ -85,6 +97,13 @@ pub struct Http2Options {
     pub initial_stream_window: u32,
     /// The size up to which it grows, in bytes.
     pub max_stream_window: u32,
+}
+
+impl Http2Options {
+    /// The options of a cluster that sets none. [`Self::default`] has those of a listener.
+    pub fn cluster_default() -> Self {
+        Http2Spec::default().compile_for_cluster()
+    }
 }
 
 impl Default for Http2Options {

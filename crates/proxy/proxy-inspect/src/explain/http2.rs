@@ -4,8 +4,8 @@ use proxy_config::Time;
 use proxy_config::compiled::{ConnectionKeepalive, Http2Options};
 
 /// The options, unless they are the default.
-pub(super) fn custom_options(options: Http2Options) -> Option<Http2Options> {
-    (options != Http2Options::default()).then_some(options)
+pub(super) fn custom_options(options: Http2Options, default: Http2Options) -> Option<Http2Options> {
+    (options != default).then_some(options)
 }
 
 /// The interval and the timeout.

@@ -132,7 +132,7 @@ impl ExplainedClients {
             removes_untrusted_headers: forwarding.removes_untrusted,
             sni_domains: sni_domains.map(ToString::to_string).collect(),
             lenient_urls: clients.url_rules(defaults).lenient,
-            http2: custom_options(http.http2),
+            http2: custom_options(http.http2, Http2Options::default()),
             connection_keepalive: clients.keepalive.map(keepalive_times),
         }
     }

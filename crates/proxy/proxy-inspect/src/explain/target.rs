@@ -228,7 +228,7 @@ fn explain_cluster(
         connect_timeout: Time(*connect_timeout),
         max_requests_per_connection: connections.max_requests,
         max_connection_duration: connections.max_duration.map(Time),
-        http2: custom_options(*http2),
+        http2: custom_options(*http2, Http2Options::cluster_default()),
         connection_keepalive: connections.keepalive.map(keepalive_times),
         idle_timeout: Some(Time(*idle_timeout)),
         limits: Some(as_in_json(*limits)),

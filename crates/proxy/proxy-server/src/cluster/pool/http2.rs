@@ -418,3 +418,14 @@ impl Http2Pool {
         idle.map(|index| open.remove(index)).is_some()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn by_default_no_connection_gets_more_resets_than_nghttp2_allows_at_once() {
+        let streams = Http2Options::cluster_default().max_concurrent_streams;
+        assert!(RESETS_MAX + u64::from(streams) <= 1000);
+    }
+}
