@@ -8,7 +8,7 @@ use proxy_syntax::{Diagnostic, with_root_cause};
 use crate::field::Field;
 use crate::finding::{Finding, Impact};
 use crate::options::{Options, Product};
-use crate::output::Output;
+use crate::output::{Finished, Output};
 use crate::source::Source;
 use crate::{envoy, gateway_api, istio};
 
@@ -122,7 +122,9 @@ fn convert_once(
     }
     let documents = documents.len();
     let mut findings = source.finish()?;
-    let (yaml, resources) = output.finish(check, &mut findings)?;
+    let Finished {
+        yaml, resources, ..
+    } = output.finish(check, &mut findings)?;
 
     // A field that several resources share is read once for each.
     let mut seen = HashSet::new();

@@ -14,6 +14,7 @@ mod input;
 mod listen;
 mod locations;
 mod pattern;
+mod protections;
 mod request;
 mod route;
 mod rules;
@@ -29,6 +30,7 @@ use proxy_syntax::Diagnostic;
 
 use crate::convert::Conversion;
 use crate::options::Options;
+use crate::output::Finished;
 use context::Context;
 use input::Loader;
 pub use input::{Environment, FileSystem};
@@ -70,7 +72,12 @@ pub fn convert_nginx(
         cx.add(origin, cluster);
     }
     findings.extend(cx.findings);
-    let (yaml, resources) = cx.output.finish(check, &mut findings)?;
+    let Finished {
+        yaml,
+        resources,
+        config,
+    } = cx.output.finish(check, &mut findings)?;
+    findings.extend(protections::findings(&config, &cx.hosts));
     findings.sort_by_cached_key(|it| {
         (
             it.impact.is_blocking(),

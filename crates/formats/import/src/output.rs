@@ -5,7 +5,7 @@ mod yaml;
 
 use std::collections::{HashMap, HashSet};
 
-use proxy_config::{ConfigSet, Resource, parse_documents, validate_config};
+use proxy_config::{ConfigSet, Resource, Validated, parse_documents, validate_config};
 use proxy_syntax::tree::INPUT_BYTES_MAX;
 use proxy_syntax::{Diagnostic, Location};
 use serde_json::Value;
@@ -24,6 +24,14 @@ pub(crate) struct Output {
     drafts: Vec<Draft>,
     /// How often each `kind/namespace/name` was handed out or asked for.
     names: HashMap<String, usize>,
+}
+
+/// The resources of a conversion, once they are a valid config.
+pub(crate) struct Finished {
+    pub(crate) yaml: String,
+    /// The number of resources.
+    pub(crate) resources: usize,
+    pub(crate) config: Validated,
 }
 
 /// A resource that may still be invalid.
@@ -76,12 +84,12 @@ impl Output {
         });
     }
 
-    /// Repairs the resources until they are a valid config. Returns its text and their number.
+    /// Repairs the resources until they are a valid config.
     pub(crate) fn finish(
         mut self,
         check: &dyn Fn(&Resource) -> Result<(), String>,
         findings: &mut Vec<Finding>,
-    ) -> Result<(String, usize), Vec<Diagnostic>> {
+    ) -> Result<Finished, Vec<Diagnostic>> {
         loop {
             let mut ids = HashSet::new();
             for draft in &mut self.drafts {
@@ -96,7 +104,13 @@ impl Output {
             }
             let resources = self.drafts.iter().filter_map(|draft| draft.parsed.clone());
             match validate_config(&resources.collect::<ConfigSet>()) {
-                Ok(_) => return Ok((self.text()?, self.drafts.len())),
+                Ok(config) => {
+                    return Ok(Finished {
+                        yaml: self.text()?,
+                        resources: self.drafts.len(),
+                        config,
+                    });
+                }
                 Err(errors) if self.repair_links(&errors, findings) => {}
                 Err(errors) => return Err(errors),
             }
@@ -206,8 +220,8 @@ mod tests {
             output.add(Field::documents(&source)[0], resource.clone());
         }
         let mut findings = Vec::new();
-        let (text, _) = output.finish(&|_| Ok(()), &mut findings).unwrap();
-        (text, findings)
+        let finished = output.finish(&|_| Ok(()), &mut findings).unwrap();
+        (finished.yaml, findings)
     }
 
     #[test]

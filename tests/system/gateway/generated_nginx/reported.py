@@ -33,9 +33,8 @@ class Finding:
         if "refusal of a malformed request" in self.text or "failed handshake" in self.text:
             # nginx refuses it before it has chosen a location, and perhaps a server.
             return True
-        if re.search("could evade this test|another of its paths", self.text) and re.search(
-            "server_name .*~", self.config.text
-        ):
+        is_of_host = re.search("could evade this test|another of its paths|only in case|shares an upstream", self.text)
+        if is_of_host and re.search("server_name .*~", self.config.text):
             # Such a server shares a host with the default server.
             return True
         if "could evade this test" in self.text or "empty in the check" in self.text:
@@ -190,6 +189,17 @@ def private_response(it: Difference, _: Finding) -> object:
     return it.header == "cache-control" and it.skein.check and {*it.found} ^ {*it.expected} <= {"private", "no-store"}
 
 
+def other_case(it: Difference, _: Finding) -> bool:
+    is_refused = it.skein.status == 400 and "only in case" in it.skein.headers.get("proxy-status", "")
+    return it.aspect == "status" and is_refused
+
+
+def removed_identity(it: Difference, finding: Finding) -> bool:
+    """nginx forwards the client's own value of the header that the finding names."""
+    is_removed = it.aspect == "upstream header" and it.found is None and it.expected == it.request.header(it.header)
+    return is_removed and it.header == finding.text.split()[2]
+
+
 def is_read(it: Difference) -> bool:
     return it.request.method in ("GET", "HEAD")
 
@@ -202,6 +212,7 @@ ENTRIES: dict[str, Covers] = {
     "%2F or %5C gets a 400": cause("escaped-slash"),
     "a path with a dot segment gets a 400": refused(r"/\.\.?($|[/?])"),
     "a path with %0A gets a 400": refused("%0A"),
+    "differs only in case": other_case,
     "a request that repeats the header": repeated_header,
     "lose the path's dot segments": cause("dot-segments", "repeated-slashes"),
     "refusal of a malformed request": lambda it, at: (
@@ -221,6 +232,7 @@ ENTRIES: dict[str, Covers] = {
     ),
     # Forwarding
     "in x-remote-user": lambda it, _: (it.header, it.found) == ("x-remote-user", "ann"),
+    "shares an upstream with the login": removed_identity,
     "take their scheme from a trusted proxy": lambda it, _: (
         it.aspect in ("location", "check header")
         and it.request.header("x-forwarded-proto")
@@ -274,7 +286,7 @@ ENTRIES: dict[str, Covers] = {
         statuses(it) == (200, 206) and "content-encoding" in it.nginx.headers
     ),
     "another of its paths is protected": lambda it, _: (
-        it.aspect == "status" and "protect" in it.skein.headers.get("proxy-status", "")
+        it.aspect == "status" and it.skein.status != 400 and "protect" in it.skein.headers.get("proxy-status", "")
     ),
     "names no file gets a 404 instead": lambda it, at: (
         it.aspect == "status" and it.skein.status == 404 and at.text.endswith(str(it.nginx.status or 444))

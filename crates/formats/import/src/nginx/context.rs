@@ -35,6 +35,8 @@ pub(super) struct Context<'a> {
     /// The clusters, by their upstream and settings.
     pub(super) cluster_names: HashMap<String, String>,
     pub(super) clusters: Vec<(&'a Directive, Value)>,
+    /// Each `server` block, with the name of a virtual host that it became.
+    pub(super) hosts: Vec<(&'a Directive, String)>,
     /// The locations of each block, in the order in which they are tried.
     pub(super) locations: HashMap<*const Directive, Rc<[Entry<'a>]>>,
     /// The `internal` locations, and whether the config itself leads to them.
@@ -60,6 +62,7 @@ impl<'a> Context<'a> {
             findings: HashSet::new(),
             cluster_names: HashMap::new(),
             clusters: Vec::new(),
+            hosts: Vec::new(),
             locations: HashMap::new(),
             internal: HashMap::new(),
             zones: HashMap::new(),

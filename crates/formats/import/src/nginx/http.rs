@@ -63,17 +63,20 @@ pub(super) fn convert<'a>(http: &'a Directive, cx: &mut Context<'a>) -> Result<(
                 }
                 hosts.push((server, host, Vec::new()));
             }
-            hosts[position].2.push(listener["name"].clone());
+            hosts[position].2.push((server, listener["name"].clone()));
         }
         cx.add(socket.default, listener);
     }
-    for (server, mut host, listeners) in hosts {
+    for (server, mut host, uses) in hosts {
         let wanted = host["domains"][0]
             .as_str()
             .filter(|it| *it != "*")
             .unwrap_or("default");
-        host["name"] = json!(cx.output.name("VirtualHost", "default", wanted));
-        host["listeners"] = json!(listeners);
+        let name = cx.output.name("VirtualHost", "default", wanted);
+        host["name"] = json!(name);
+        host["listeners"] = uses.iter().map(|(_, listener)| listener.clone()).collect();
+        cx.hosts
+            .extend(uses.iter().map(|(block, _)| (*block, name.clone())));
         cx.add(server, host);
     }
     for (location, _) in std::mem::take(&mut cx.internal)

@@ -17,5 +17,6 @@ mod memory;
 mod nginx;
 mod nginx_apps;
 mod nginx_files;
+mod nginx_protections;
 mod nginx_rules;
 mod support;

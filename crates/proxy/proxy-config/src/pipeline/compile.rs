@@ -176,6 +176,11 @@ impl Validated {
         &self.linked.applied
     }
 
+    /// The compiled form of a VirtualHost.
+    pub fn virtual_host(&self, name: &ResourceName) -> Option<Arc<VirtualHost>> {
+        self.linked.outputs.get::<VirtualHostSpec>(name)
+    }
+
     /// The `wasm` filters, on any node, whose module or settings are new to their resource. If one
     /// set was derived from the other, the cost is proportional to the difference.
     pub fn wasm_filters_changed_since(&self, older: &Self) -> Vec<Arc<FilterConfig>> {

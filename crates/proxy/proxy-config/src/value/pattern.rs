@@ -68,6 +68,11 @@ impl Pattern {
         &self.0.start
     }
 
+    /// Whether some part accepts a lower-case letter but not its capital. Parses the expression again.
+    pub(crate) fn requires_lowercase(&self) -> bool {
+        syntax::parse_hir(self.as_str()).is_ok_and(|it| syntax::requires_lowercase(&it))
+    }
+
     /// The substrings that every match contains, ignoring ASCII case. They are in lower case.
     pub(crate) fn literals(&self) -> &[Box<[u8]>] {
         &self.0.literals

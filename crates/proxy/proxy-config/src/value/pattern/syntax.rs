@@ -209,6 +209,23 @@ pub(super) fn build_regex(text: &str) -> Result<Regex, regex::Error> {
         .build()
 }
 
+/// Whether some part of `hir` accepts a lower-case ASCII letter but not its capital.
+pub(super) fn requires_lowercase(hir: &Hir) -> bool {
+    match hir.kind() {
+        HirKind::Literal(it) => it.0.iter().any(u8::is_ascii_lowercase),
+        HirKind::Class(class) => {
+            let has = |byte: u8| match class {
+                Class::Bytes(all) => all.iter().any(|it| (it.start()..=it.end()).contains(&byte)),
+                Class::Unicode(all) => all
+                    .iter()
+                    .any(|it| (it.start()..=it.end()).contains(&char::from(byte))),
+            };
+            (b'a'..=b'z').any(|it| has(it) && !has(it.to_ascii_uppercase()))
+        }
+        kind => kind.subs().iter().any(requires_lowercase),
+    }
+}
+
 /// An upper bound for the bytes that `hir` adds to an NFA, in either direction.
 pub(super) fn size_bound(hir: &Hir) -> usize {
     const TRANSITION: usize = 8;

@@ -39,6 +39,29 @@ pub(super) fn lowercase_table(
 }
 
 impl VirtualHost {
+    /// Whether a route can cause a 400 for a path that differs only in case from its own.
+    ///
+    /// Errs towards `true` if an expression makes that hard to decide. Ignores the filters of
+    /// listeners, and the paths in `authorize` rules.
+    pub fn has_case_guarded_route(&self) -> bool {
+        if self.lowercase_table.is_none() {
+            return false;
+        }
+        let forwarding = Vec::from_iter(self.routes().filter(|it| it.1.action.split().is_some()));
+        let mut guarded = self.routes().filter(|(conditions, route)| {
+            (denies(route) || route.filters.chain(&[]).any(|it| checks_access(it)))
+                && depends_on_case(conditions)
+        });
+        guarded.any(|(protected, meant)| {
+            forwarding.iter().any(|(conditions, taken)| {
+                meant.index < taken.index
+                    && may_share_path(&protected.path, &conditions.path)
+                    && protected.path != conditions.path
+                    && is_stricter(meant, taken, &[])
+            })
+        })
+    }
+
     /// Whether a request that takes `route`, on a listener with these filters, would meet a further
     /// access check if the case of its path were ignored.
     #[inline(always)]
@@ -79,12 +102,7 @@ impl VirtualHost {
         if table.conditions()[index].path == table.conditions()[taken.index].path {
             return false;
         }
-        let meant = &self.routes[index];
-        let is_missed = |filter: &Arc<FilterConfig>| {
-            checks_access(filter)
-                && (taken.filters.chain(listener)).all(|it| it.kind != filter.kind)
-        };
-        denies(meant) || meant.filters.chain(listener).any(is_missed)
+        is_stricter(&self.routes[index], taken, listener)
     }
 
     #[inline(never)]
@@ -144,6 +162,48 @@ impl Spelling<'_> {
     fn evades_exception(&self, rule: &Rule) -> bool {
         (rule.request.iter()).all(|it| it.check(self.request).is_ok())
             && (rule.unless.as_ref()).is_some_and(|it| self.evades_denial(it))
+    }
+}
+
+/// Whether `meant` denies its requests, or has an access check that `taken` lacks.
+fn is_stricter(meant: &Route, taken: &Route, listener: &[Arc<FilterConfig>]) -> bool {
+    let is_missed = |filter: &Arc<FilterConfig>| {
+        checks_access(filter) && (taken.filters.chain(listener)).all(|it| it.kind != filter.kind)
+    };
+    denies(meant) || meant.filters.chain(listener).any(is_missed)
+}
+
+/// Whether a path can fail `conditions` only because of its case.
+fn depends_on_case(conditions: &Conditions) -> bool {
+    let has_letters = |text: &str| text.bytes().any(|it| it.is_ascii_alphabetic());
+    let in_path = match &conditions.path {
+        PathCondition::Any => false,
+        PathCondition::Prefix(path) | PathCondition::Exact(path) => has_letters(path),
+        PathCondition::Template(template) => has_letters(template.as_str()),
+        PathCondition::Regex(pattern) => pattern.requires_lowercase(),
+    };
+    let parts = conditions.parts.iter().filter(|it| it.name == ":path");
+    let mut patterns = parts.flat_map(|it| &it.regexes);
+    in_path || patterns.any(|it| it.requires_lowercase())
+}
+
+/// `false` if no path that `taken` matches is a spelling of one that `protected` matches.
+fn may_share_path(protected: &PathCondition, taken: &PathCondition) -> bool {
+    if let PathCondition::Exact(path) = taken {
+        return lowercase(protected).matches(&path.to_ascii_lowercase());
+    }
+    let mut pairs = start(protected).bytes().zip(start(taken).bytes());
+    pairs.all(|(one, other)| one.eq_ignore_ascii_case(&other))
+}
+
+/// The text that every matching path starts with.
+fn start(condition: &PathCondition) -> &str {
+    match condition {
+        PathCondition::Any => "",
+        PathCondition::Prefix(path) => path.trim_end_matches('/'),
+        PathCondition::Exact(path) => path,
+        PathCondition::Template(template) => template.head(),
+        PathCondition::Regex(pattern) => pattern.start(),
     }
 }
 
