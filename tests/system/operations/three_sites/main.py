@@ -25,7 +25,7 @@ from harness.paths import ROOT
 from harness.sandbox import Sandbox, sandbox
 from network import SUBNETS, WITHOUT_HAIRPINNING, Network, SiteMachine
 
-GUIDE = "operate/sites.md"
+GUIDE, PORTS = "operate/sites.md", "start/init-and-join.md"
 SERVERS, AGENTS, OFFICE = ("east1", "west1", "north1"), ("east2", "west2"), "office1"
 NODES = (*SERVERS, *AGENTS, OFFICE)
 INSTANCES = ("east1", "east2", "west2")
@@ -51,8 +51,10 @@ def expect(goal: str) -> Iterator[None]:
 
 
 def open_ports(name: str) -> set[tuple[str, int]]:
-    rows = re.findall(r"^\| (\d+) \| (TCP|UDP) \| (.+?) \|", (ROOT / "docs" / GUIDE).read_text(), re.MULTILINE)
-    groups = {"servers": SERVERS, "all nodes": SERVERS + AGENTS}
+    """The ports of the table that the guide links to. The guide opens the service port on all nodes."""
+    rows = re.findall(r"(?m)^\| (\d+) \| (TCP|UDP) \| .+? \| (.+?) \|", (ROOT / "docs" / PORTS).read_text())
+    check(rows, f"{PORTS} has no table of ports")
+    groups = {"servers": SERVERS, "all nodes": SERVERS + AGENTS, "nodes that run instances": SERVERS + AGENTS}
     return {(protocol, int(port)) for port, protocol, group in rows if name in groups[group]}
 
 
