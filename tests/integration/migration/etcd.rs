@@ -12,7 +12,8 @@ use store_client::{Client, ClientOptions, WatchError};
 use tokio::runtime::Runtime;
 
 use crate::harness::{
-    CommandOutput, Lines, Mesh, SecureMesh, WAIT_TIMEOUT, command, get, real_timeouts, skein, until,
+    CommandOutput, Lines, Mesh, SecureMesh, WAIT_TIMEOUT, command, get, real_timeouts, skein,
+    until, until_some,
 };
 
 const CLUSTER: &str = "{ kind: Cluster, name: web, endpoints: ['127.0.0.1:1'] }";
@@ -251,7 +252,13 @@ fn a_secure_mesh_keeps_serving_and_loses_its_leader_during_an_import() {
             .stdout
             .contains("skein import etcd")
     });
-    let refused = mesh.try_apply(&site("during"), &["--timeout", "3s"]);
+    // The command retries until its timeout. On a slow machine, its first attempt can take that long.
+    let refused = until_some("a server responds to the change", || {
+        let result = mesh
+            .try_apply(&site("during"), &["--timeout", "3s"])
+            .exits(1);
+        Some(result).filter(|it| !it.stderr.contains("no response within"))
+    });
     assert_fails(refused, 1, "import");
     let leader = mesh.leader();
     mesh.nodes[leader].kill();
