@@ -177,7 +177,7 @@ impl<'a> Trace<'a> {
     /// The namespace that decides where the traffic goes.
     pub(super) fn owner(&self) -> Option<&str> {
         let host = self.route.map(|it| &it.virtual_host);
-        Some(&host.or(self.listener.map(|it| &it.name))?.namespace)
+        Some(&host.or_else(|| self.listener.map(|it| &it.name))?.namespace)
     }
 
     /// The flow that counts the traffic when it goes to `cluster`.
