@@ -242,16 +242,16 @@ fn a_release_that_never_responds_is_undone() {
 fn a_dependency_that_fails_during_the_trial_undoes_no_release() {
     let (mesh, instances) = start::<2>("r1-200");
     let (outage, node) = (mesh.dir.path().join("outage"), &mesh.nodes[0]);
-    // Several, so that slow calls do not make the outage outlast the trial.
-    let callers = [(); 4].map(|()| node.connect_as("visitor", node.service_proxy()));
     under_traffic(&mesh, || {
         std::thread::scope(|scope| {
             scope.spawn(|| deploy(&mesh, "r2-200", &[]).ok());
             until("the trial has begun", || instances[0].starts().len() == 2);
             fs::write(&outage, "").unwrap();
             // Without the other instance, half as many errors would undo the release.
-            let threads = callers.map(|caller| {
+            // In parallel, so that slow calls do not make the outage outlast the trial.
+            let threads = [(); 4].map(|()| {
                 scope.spawn(move || {
+                    let caller = node.connect_as("visitor", node.service_proxy());
                     for _ in 0..100 {
                         caller.request("GET", URL, &[]);
                         std::thread::sleep(Duration::from_millis(80));
